@@ -89,7 +89,7 @@ PYTEST = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode \
 test-quick: $(VENV)/.installed-test ## less than a minute: the core of each layer, and real nodes that are killed
 	@$(PYTEST) --quick $(PYTEST_ARGS)
 
-test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
+test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='--first tests/storage -x'
 	@$(PYTEST) $(PYTEST_ARGS)
 
 test-long: $(VENV)/.installed-test $(TOXIPROXY) ## the other tests of CI, below half an hour on two cores: simulations, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
@@ -136,7 +136,7 @@ keep: $(VENV)/.installed-test ## keep a simulation that failed as a test: NAME=w
 	@$(RUNNER) keep --name '$(NAME)' --shows '$(SHOWS)' $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN))
 
 fuzz: $(VENV)/.installed-test ## random input for all that the network reaches: PYTEST_ARGS='-k http'
-	@$(PYTEST) --hypothesis-profile fuzz tests/fuzz $(PYTEST_ARGS)
+	@$(PYTEST) --all-tiers --hypothesis-profile fuzz tests/fuzz $(PYTEST_ARGS)
 
 mutants: $(VENV)/.installed-test ## prove that the simulation finds deliberate bugs: MUTANT=name WORLD=table TURN=N JOBS=N MARKDOWN=file
 	@$(RUNNER) mutants $(if $(MUTANT),--mutant '$(MUTANT)') $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,markdown,$(MARKDOWN)) $(call option,turn,$(TURN))

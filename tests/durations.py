@@ -1,6 +1,7 @@
 """The recorded durations of the tests, which decide the order of a run and its shards.
 
-`durations.json` has the seconds of each file in each tier. `--record-durations` renews those of the files that ran.
+`durations.json` has the seconds of each file in the two tiers of continuous integration, and none of the nightly tests.
+`--record-durations` renews those of the files that ran.
 """
 
 import json

@@ -1,7 +1,9 @@
-"""For each promise of docs/guarantee.md, tests that continuous integration runs. The entries are as in tests.tiers.
+"""The tests that must stay in their tiers. test_tiers.py checks them, and the entries are as in `tiers.is_in`.
 
-A key is the beginning of a promise in bold type, or of a row of the table of faults. test_tiers.py fails if a promise
-has no key here, or if one of its entries has left continuous integration.
+PROMISES names, for each promise of docs/guarantee.md, tests that continuous integration runs. A key is the beginning
+of a promise in bold type, or of a row of the table of faults. Each promise must have a key.
+
+PARTS names, for each part of Penstock, tests that `make test` runs. Neither table gives a test its tier: marks do.
 """
 
 ROWS = "simulation/test_guarantee.py::test_the_guarantee_holds_under_the_faults_of_a_row"
@@ -53,4 +55,38 @@ PROMISES = {
     "members of a consumer group": ("simulation/test_members.py", "cluster/groups/test_group_consumer.py"),
     "workers of a queue": ("simulation/test_queues.py::test_the_same_holds_in_whole_clusters", chaos("queues")),
     "a client crashes": (ROWS,),
+}
+
+PARTS = {
+    "metadata in Raft": ("raft/test_cluster.py::test_a_new_leader_takes_over_and_the_old_one_comes_back",),
+    "logs in LMDB": ("storage/test_writer.py", "storage/test_crash.py"),
+    "replication": (f"{KILLED}::test_kill_9_during_produce[leader]",),
+    "chaos with Toxiproxy": ("chaos/test_scenarios.py::test_valid[quick-cuts]",),
+    "simulated clusters": ("simulation/test_busy.py", "simulation/test_consensus.py::test_worlds[0]"),
+    "gRPC clients": ("client/producer/test_producer.py", "client/consumer/test_consumer.py"),
+    "command line": (
+        "client/cli/test_commands.py::test_produce_and_consume_keep_keys_values_and_order",
+        "client/cli/test_commands.py::test_alter_and_add_partitions",
+        "client/cli/test_commands.py::test_cluster_and_brokers",
+    ),
+    "consumer groups": ("cluster/groups/test_group_consumer.py",),
+    "at most once, at least once": ("cluster/groups/test_group_process.py",),
+    "exactly once": (
+        "cluster/transactions/test_client_transactions.py::test_partitions_show_a_transaction_together_or_not_at_all",
+        "cluster/transactions/test_client_transactions.py::test_what_is_read_is_written_once_while_members_come_and_go",
+    ),
+    "retention": ("cluster/storage/test_dropping.py::test_retention_changes_on_a_live_topic_and_followers_follow",),
+    "compaction": ("cluster/storage/test_compacted_replicas.py",),
+    "schemas": ("cluster/topics/test_client_schemas.py",),
+    "Kafka's protocol": (
+        "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[confluent]",
+        "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[aiokafka]",
+        "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[kafka-python]",
+        "kafka/clients/test_python_clients.py::test_what_one_writes_all_read[penstock]",
+        "node/listeners/kafka/test_expected_codes.py",
+    ),
+    "queues": ("kafka/shares/test_confluent.py",),
+    "mirrors": ("client/mirror/test_partition.py",),
+    "access control": ("access/test_calls.py",),
+    "backups, and data of releases": ("released/test_contents.py::test_the_backup_is_restored_whole[3dee5da]",),
 }

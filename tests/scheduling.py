@@ -1,7 +1,7 @@
 """How the long tests are shared among processes, so that the processors are busy to the end.
 
 Tests with real nodes mostly wait, and too many at once would disturb each other. So one process runs only tests that
-compute (tiers.COMPUTING), at a lower priority. The others run all else first, a file at a time, and then help it.
+compute (COMPUTING), at a lower priority. The others run all else first, a file at a time, and then help it.
 """
 
 from xdist.scheduler import LoadFileScheduling
@@ -13,10 +13,58 @@ BACKGROUND = "gw0"
 """The process that only computes."""
 NICENESS = 5
 """A third of the share of another process. With less, its tests could run into their timeouts."""
+COMPUTING = (
+    "client/tables/test_cells.py",
+    "fuzz/",
+    "node/coordinators/",
+    "node/listeners/kafka/groups/",
+    "node/listeners/kafka/test_messages.py",
+    "node/partitions/",
+    "protocol/test_headers.py",
+    "protocol/test_messages.py",
+    "raft/metadata/",
+    "raft/test_journal_damage.py",
+    "raft/test_machine_mutants.py",
+    "simulation/cluster/",
+    "simulation/store/",
+    "simulation/test_backup_hazards.py",
+    "simulation/test_cluster.py",
+    "simulation/test_consensus.py",
+    "simulation/test_copying.py",
+    "simulation/test_damage.py",
+    "simulation/test_disasters.py",
+    "simulation/test_finished_records.py",
+    "simulation/test_frail_and_addresses.py",
+    "simulation/test_guarantee.py",
+    "simulation/test_lasting.py",
+    "simulation/test_outcomes.py",
+    "simulation/test_publishing.py",
+    "simulation/test_python_twins.py",
+    "simulation/test_members.py",
+    "simulation/test_mirror.py",
+    "simulation/test_move_goals.py",
+    "simulation/test_queue_priorities.py",
+    "simulation/test_queues.py",
+    "simulation/test_regressions.py",
+    "simulation/test_silence.py",
+    "simulation/test_store.py",
+    "simulation/test_teams.py",
+    "simulation/test_tiering.py",
+    "simulation/test_tolerances.py",
+    "simulation/test_transactions.py",
+    "simulation/test_two_of_five.py",
+    "simulation/test_voters.py",
+    "simulation/test_wrong_clocks.py",
+    "storage/test_copying.py",
+    "storage/test_garbage.py",
+    "storage/test_migration_model.py",
+    "storage/test_model.py",
+)
+"""Long tests that only compute, and share no expensive fixture: they get the time that the others leave."""
 
 
 def _computes(name: str) -> bool:
-    return tiers.is_in(name.removeprefix("tests/"), tiers.COMPUTING)
+    return tiers.is_in(name.removeprefix("tests/"), COMPUTING)
 
 
 class LongScheduling(LoadFileScheduling):

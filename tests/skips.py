@@ -20,7 +20,7 @@ class Skip:
     """A skip that is accepted."""
 
     entry: str
-    """The tests, as in tests.tiers."""
+    """The tests, as in `tiers.is_in`."""
     says: str
     """A part of the reason that the test gives."""
     why: str
@@ -50,7 +50,7 @@ LISTED = (
 
 
 def is_listed(test: str, reason: str) -> bool:
-    """Say whether a test or a file, named as in tests.tiers, may be skipped here for this reason."""
+    """Say whether a test or a file, named as in `tiers.is_in`, may be skipped here for this reason."""
     return any(skip.applies and skip.says in reason and tiers.is_in(test, (skip.entry,)) for skip in LISTED)
 
 

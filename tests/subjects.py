@@ -1,6 +1,6 @@
 """The subjects of the tests. `make test-subject SUBJECT=backups` runs those of one subject, from all tiers.
 
-A test belongs to each subject whose pattern is found in its name as in tests.tiers, which has its folders, its file,
+A test belongs to each subject whose pattern is found in its name below `tests/`, which has its folders, its file,
 its function and its case. So a new test usually needs no entry here.
 """
 

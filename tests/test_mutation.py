@@ -26,6 +26,8 @@ from tests.simulation import test_backup_hazards, test_finished_records
 from tests.simulation.runner.tables import TABLES
 from tests.violation import Violation
 
+pytestmark = pytest.mark.long
+
 TESTS = Path(__file__).parent
 PRODUCT = ("proto", "storage", "raft", "client", "node", "chaos")
 MODULES = [

@@ -1,4 +1,4 @@
-"""Each test is in exactly one tier, the lists name only tests that there are, and CI keeps to promises and time."""
+"""Marks give each test one tier, commands select what they should, and CI keeps to its promises and its time."""
 
 import os
 import re
@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from tests import durations, selection, skips, subjects, tiers
-from tests.promises import PROMISES
+from tests import durations, scheduling, selection, skips, subjects, tiers
+from tests.promises import PARTS, PROMISES
 from tests.systems import needs
 
 TESTS = Path(__file__).parent
+PROOFS = {entry for entries in PARTS.values() for entry in entries}
+PROMISED = {entry for entries in PROMISES.values() for entry in entries}
 ENTRIES = sorted(
-    {*tiers.PROOFS, *tiers.LONG, *tiers.QUICK, *tiers.NIGHTLY, *tiers.COMPUTING}
-    | {entry for entries in PROMISES.values() for entry in entries}
-    | {skip.entry for skip in skips.LISTED}
+    {*PROOFS, *PROMISED, *scheduling.COMPUTING, *selection.WITH_PROCESSES, *(skip.entry for skip in skips.LISTED)}
 )
 
 
@@ -51,31 +51,24 @@ def test_no_test_that_needs_linux_is_stale() -> None:
 
 
 def test_no_entry_is_stale() -> None:
-    assert not [entry for entry in ENTRIES if not exists(entry)], "renamed or removed: change tests/tiers.py too"
+    assert not [entry for entry in ENTRIES if not exists(entry)], "renamed or removed: change the list that names it"
     assert not any(map(exists, ["nowhere/", "test_nothing.py", "test_tiers.py::test_no"]))
 
 
 @pytest.mark.parametrize(
-    ("test", "mark", "tier"),
+    ("source", "is_for_first", "is_for_quick"),
     [
-        ("test_new.py::test_a", "", "first"),
-        ("test_new.py::test_a", "long", "long"),
-        ("test_new.py::test_a", "nightly", "nightly"),
-        ("slow/test_other.py::test_a", "", "long"),
-        ("slow/test_other.py::test_slowest[2]", "long", "nightly"),
-        ("slowest/test_other.py::test_a", "", "first"),
-        ("slow/test_file.py::test_a", "", "first"),
-        ("slow/test_file.py::test_a", "long", "long"),
-        ("slow/test_some.py::test_a[1]", "long", "first"),
-        ("slow/test_some.py::test_also", "", "long"),
+        ("def test_a(): ...", True, False),
+        ("@pytest.mark.long\ndef test_a(): ...", True, False),
+        ("pytestmark = pytest.mark.own_cluster", True, False),
+        ("pytestmark = pytest.mark.long", False, False),
+        ("pytestmark = [\n    pytest.mark.nightly,\n    FETCHES,\n]", False, False),
+        ("pytestmark = pytest.mark.long\n@pytest.mark.first\ndef test_a(): ...", True, False),
+        ("pytestmark = pytest.mark.long\nCASES = [pytest.param(1, marks=pytest.mark.quick)]", True, True),
     ],
 )
-def test_the_tier_of_a_test(monkeypatch: pytest.MonkeyPatch, test: str, mark: str, tier: str) -> None:
-    monkeypatch.setattr(tiers, "LONG", ("slow/",))
-    monkeypatch.setattr(tiers, "NIGHTLY", ("slow/test_other.py::test_slowest",))
-    monkeypatch.setattr(tiers, "PROOFS", ("slow/test_file.py", "slow/test_some.py::test_a"))
-    assert tiers.tier_of(test, {mark}) == tier
-    assert tier != "first" or tiers.is_needed(test.partition("::")[0], quick=False)
+def test_only_files_that_may_have_a_test_of_the_run_are_imported(source, is_for_first, is_for_quick) -> None:
+    assert (tiers.is_needed(source, quick=False), tiers.is_needed(source, quick=True)) == (is_for_first, is_for_quick)
 
 
 def test_each_promise_of_the_guarantee_is_listed() -> None:
@@ -92,16 +85,23 @@ def test_the_lists_hold_for_all_tests_of_this_run(request: pytest.FixtureRequest
     if found is None:
         assert "1 passed" in pytest_says("--long", "-q", "-k", request.node.name)[-1]
         return
-    first, in_ci = ({test for test, tier in found.items() if tier in some} for some in ({"first"}, {"first", "long"}))
+    tier_of = {test: tiers.MARKS[mark] for test, mark in found.items()}
+    first, in_ci = ({test for test in found if tier_of[test] in some} for some in ({"first"}, {"first", "long"}))
 
     def unmatched(entries, tests):
         return [entry for entry in entries if not any(tiers.is_in(test, (entry,)) for test in tests)]
 
-    assert not unmatched((*tiers.PROOFS, *tiers.QUICK), first)
-    assert not unmatched(tiers.NIGHTLY, found)
-    assert not unmatched({entry for entries in PROMISES.values() for entry in entries}, in_ci)
-    assert not [test for test in first if not tiers.is_needed(test.partition("::")[0], quick=False)]
-    assert not [test for test, tier in found.items() if not (subjects.of(test, tier) or subjects.is_search(test, tier))]
+    def not_imported(tests, *, quick):
+        files = {test.partition("::")[0] for test in tests}
+        return [file for file in files if not tiers.is_needed((TESTS / file).read_text(), quick=quick)]
+
+    assert not unmatched(PROOFS, first)
+    assert not unmatched(PROMISED, in_ci)
+    assert not not_imported(first, quick=False)
+    assert not not_imported([test for test in first if found[test] == "quick"], quick=True)
+    assert not [
+        test for test, tier in tier_of.items() if not (subjects.of(test, tier) or subjects.is_search(test, tier))
+    ]
 
 
 def test_the_recorded_durations_fit_into_continuous_integration() -> None:
@@ -161,12 +161,90 @@ def test_a_skip_that_is_not_listed_fails(tmp_path: Path) -> None:
     assert last.startswith("2 failed, 1 skipped, 1 xfailed, 3 errors in")
 
 
+SAMPLES = {
+    "conftest.py": """
+from pathlib import Path
+import pytest
+pytest.register_assert_rewrite("tests.selection")
+from tests import selection
+pytest_plugins = ["tests.selection"]
+selection.TESTS = Path(__file__).parent / "tests"
+
+@pytest.fixture
+def start_cluster(): ...
+""",
+    "pytest.ini": "[pytest]\ntestpaths = tests\nmarkers =\n  quick\n  first\n  long\n  nightly",
+    "tests/some/test_mixed.py": """
+import pytest
+pytestmark = pytest.mark.long
+
+def test_of_file(): ...
+
+@pytest.mark.first
+@pytest.mark.parametrize("case", ["plain", pytest.param("night", marks=pytest.mark.nightly)])
+def test_early(case): ...
+
+@pytest.mark.nightly
+class TestLate:
+    def test_of_class(self): ...
+
+    @pytest.mark.long
+    @pytest.mark.parametrize("case", ["plain", pytest.param("fast", marks=pytest.mark.quick)])
+    def test_own(self, case): ...
+""",
+    "tests/some/test_plain.py": "def test_unmarked(): ...",
+}
+QUICK = {"test_own[fast]"}
+FIRST = {*QUICK, "test_early[plain]", "test_unmarked"}
+LONG = {"test_of_file", "test_own[plain]"}
+NIGHTLY = {"test_early[night]", "test_of_class"}
+
+
+def write(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
 @pytest.mark.long
-def test_a_file_that_is_named_runs_whatever_its_tier() -> None:
-    assert tiers.is_in("storage/test_compactor.py", tiers.LONG)
-    tests, _ = collected("tests/storage/test_compactor.py", "tests/test_tiers.py")
-    assert not [test for test in tests if "whatever_its_tier" in test]  # it is marked
-    assert {test.partition("::")[0] for test in tests} == {"storage/test_compactor.py", "test_tiers.py"}
+@pytest.mark.parametrize(
+    ("command", "tests"),
+    [
+        pytest.param(command, tests, id=command or "nothing")
+        for command, tests in {
+            "": FIRST,
+            "--quick": QUICK,
+            "--long": LONG,
+            "--nightly": NIGHTLY,
+            "tests/some/test_mixed.py": (FIRST | LONG | NIGHTLY) - {"test_unmarked"},
+            "tests/some/test_mixed.py::test_early": {"test_early[plain]", "test_early[night]"},
+            "--long tests/some/test_mixed.py": LONG,
+            "tests/some": FIRST | LONG,
+            "--first tests/some": FIRST,
+            "-k test_of": {"test_of_file"},
+            "-k test_of_class": {"test_of_class"},
+        }.items()
+    ],
+)
+def test_what_a_command_selects(tmp_path: Path, command: str, tests: set[str]) -> None:
+    write(tmp_path, SAMPLES)
+    lines = pytest_says("--collect-only", "-q", *command.split(), folder=tmp_path)
+    assert {line.rpartition("::")[2] for line in lines if line.startswith("tests/")} == tests
+
+
+@pytest.mark.long
+def test_a_test_on_real_nodes_fails_without_a_tier(tmp_path: Path) -> None:
+    unmarked = {
+        "tests/cluster/test_by_folder.py": "def test_a(): ...",
+        "tests/test_by_fixture.py": "def test_a(start_cluster): ...",
+        "tests/test_by_import.py": "from tests.nodes import running\ndef test_a(): ...",
+    }
+    marked = {"tests/cluster/test_marked.py": "import pytest\n@pytest.mark.first\ndef test_a(start_cluster): ..."}
+    write(tmp_path, SAMPLES | unmarked | marked)
+    lines = pytest_says("-q", code=1, folder=tmp_path)
+    assert {line.split()[1].partition("::")[0] for line in lines if line.startswith("ERROR ")} == unmarked.keys()
+    assert sum(line.startswith("this test may start nodes") for line in lines) == len(unmarked)
+    assert lines[-1].startswith(f"{len(FIRST) + len(marked)} passed")
 
 
 @pytest.mark.long

@@ -21,6 +21,8 @@ from penstock.v1 import access_service_pb2 as pb
 from tests.access.callers import Caller
 from tests.access.clients import as_user
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def admin(secured: DevCluster, root: Caller) -> AsyncIterator[Admin]:

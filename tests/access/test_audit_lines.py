@@ -25,6 +25,8 @@ from tests.access.table import CONSOLE, GRPC, HTTP, KAFKA, Row, full_name, rows
 from tests.access.world import World
 from tests.kafka.access.raw_client import RawClient
 
+pytestmark = pytest.mark.long
+
 Expected = Callable[[World], list[dict[str, Any]]]
 
 

@@ -28,6 +28,8 @@ from tests.access.table import GRPC, full_name, rows
 from tests.cluster.peer_port import addressee_in
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 DAY = timedelta(days=1)
 HERE = ("127.0.0.1",)
 LATE, GONE = 8, 9

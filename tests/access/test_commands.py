@@ -19,6 +19,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 Output = pytest.CaptureFixture[str]
 

@@ -21,6 +21,8 @@ from penstock.v1.topic_service_pb2 import DeleteTopicRequest
 from tests.node.requests.locators import lone_locator
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 READ, TOPIC = pb.OPERATION_READ, pb.RESOURCE_TYPE_TOPIC
 PARTS = st.sampled_from(["a", "b", "-", r"\.", ".", "[ab]", "(a|b)", "(?:ab)"])
 QUANTIFIERS = st.sampled_from(["", "", "", "*", "+", "?", "{0,2}", "{2}"])

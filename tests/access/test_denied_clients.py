@@ -23,6 +23,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.access.callers import Caller
 from tests.access.clients import as_user
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 60
 
 

@@ -27,6 +27,8 @@ from tests.kafka.access.raw_client import RawClient
 from tests.kafka.access.test_every_api import codes
 from tests.nodes import formatted
 
+pytestmark = pytest.mark.long
+
 REFUSALS = {Reason.UNAUTHENTICATED: "refused", Reason.ACCESS_DENIED: "denied"}
 DENIED = {29, 30, 31, 53}
 """Error codes of Kafka for a missing right."""
@@ -118,7 +120,6 @@ def test_each_route(row: Row, root: Caller, callers: dict[str, list[Caller]], wo
         world.http.call("DELETE", "/mode")  # without it, the next tests could register nothing
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("row", rows(CONSOLE), ids=lambda row: row.call)
 def test_each_call_of_the_console(
     row: Row, root: Caller, callers: dict[str, list[Caller]], world: World, secured: DevCluster

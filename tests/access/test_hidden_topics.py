@@ -18,6 +18,8 @@ from tests.access.callers import Caller
 from tests.access.grpc_call import GrpcCall
 from tests.access.world import World
 
+pytestmark = pytest.mark.long
+
 JOIN = "/penstock.v1.GroupService/Join"
 READ, TOPIC, GROUP = pb.OPERATION_READ, pb.RESOURCE_TYPE_TOPIC, pb.RESOURCE_TYPE_GROUP
 

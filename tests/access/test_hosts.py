@@ -10,6 +10,8 @@ from penstock.raft.metadata.access import AclInfo
 from penstock.raft.metadata.quotas import QuotaEntity
 from penstock.v1 import access_service_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 SPELLINGS = [
     ["::1", "0:0:0:0:0:0:0:1", "[::1]", "0000::0001", "0:0:0:0:0:0:0:1%0"],
     ["10.0.0.1", "::ffff:10.0.0.1", "::FFFF:a00:1", "[0:0:0:0:0:ffff:10.0.0.1]"],

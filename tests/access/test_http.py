@@ -15,6 +15,8 @@ from tests.access.console_caller import ConsoleCaller
 from tests.access.http_caller import HttpCaller
 from tests.access.passwords import password
 
+pytestmark = pytest.mark.long
+
 SUBJECT = pb.RESOURCE_TYPE_SUBJECT
 ORDER = '{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}'
 

@@ -25,6 +25,8 @@ from tests.access.provider import Provider
 from tests.nodes import formatted, running
 from tests.quotas.test_throttling import produce
 
+pytestmark = pytest.mark.long
+
 
 class Node(NamedTuple):
     """It trusts `middle`, an intermediate CA, for clients."""
@@ -104,7 +106,6 @@ def test_a_certificate_without_a_subject_names_nobody(node: Node, tmp_path: Path
     assert node.by_grpc(nameless, node.provider.issue("bob")) == "bob"
 
 
-@pytest.mark.long
 def test_a_rule_may_name_certificates_without_a_subject(tmp_path: Path) -> None:
     """Their clients need no login, so their first request may be larger than one before a login."""
     with started(tmp_path, certificate_names=["RULE:^$/mesh/", "DEFAULT"]) as node:

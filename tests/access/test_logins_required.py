@@ -33,6 +33,8 @@ from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 Output = pytest.CaptureFixture[str]
 DAY = timedelta(days=1)
 DESCRIBE = topic_service_pb2.DescribeTopicRequest(name="customers")

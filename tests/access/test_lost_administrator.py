@@ -18,6 +18,8 @@ from penstock.node.main import app
 from tests.docs.repository import ROOT
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 SECTION = (ROOT / "docs" / "security.md").read_text().partition("### A lost administrator")[2].partition("\n## ")[0]
 STEPS = "".join(re.findall(r"```shell\n(.*?)```", SECTION, re.DOTALL)).splitlines()
 NODE = (
@@ -25,7 +27,6 @@ NODE = (
 )
 
 
-@pytest.mark.long
 def test_the_steps_of_the_manual(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,6 +18,8 @@ from tests.access.world import World
 from tests.cluster.transactions.transacting import transactional_batch
 from tests.kafka.access.raw_client import RawClient
 
+pytestmark = pytest.mark.long
+
 MAY_NOT_USE_THE_ID = 53
 """Kafka's TRANSACTIONAL_ID_AUTHORIZATION_FAILED."""
 

@@ -21,6 +21,8 @@ from tests.access.test_logins_required import typed
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 
 class Site:
     """A secured cluster, its administrator, and a folder for the files of services."""
@@ -88,7 +90,6 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
             yield Site(cluster, admin, tmp_path)
 
 
-@pytest.mark.long
 def test_health_names_a_revoked_token_of_backups_at_once_and_a_new_file_ends_that_without_a_backup(site: Site) -> None:
     site.type("user create saver --administrator")
     file = site.mount("saver")
@@ -107,7 +108,6 @@ def test_health_names_a_revoked_token_of_backups_at_once_and_a_new_file_ends_tha
         assert log.read_text().count("written") == 1
 
 
-@pytest.mark.long
 def test_a_refused_backup_is_made_when_the_file_is_renewed(site: Site) -> None:
     site.type("user create saver --administrator")
     file = site.mount("saver", "penstock_wrong")

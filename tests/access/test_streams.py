@@ -16,6 +16,8 @@ from tests.access.callers import Caller
 from tests.access.grpc_call import GrpcCall
 from tests.access.passwords import password
 
+pytestmark = pytest.mark.long
+
 WATCH, CONSUME = "/penstock.v1.ClusterService/WatchMetadata", "/penstock.v1.ConsumerService/Consume"
 
 

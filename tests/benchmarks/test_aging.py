@@ -6,6 +6,8 @@ from benchmarks.storage.aging import WARM_UP_BYTES, Round, compared
 from benchmarks.storage.aging_nodes import kafka_settings
 from penstock.storage import StoreOptions
 
+pytestmark = pytest.mark.nightly
+
 MIB = 1 << 20
 
 

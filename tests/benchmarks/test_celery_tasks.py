@@ -11,6 +11,8 @@ from benchmarks.clients.celery_tasks import RATE, REDIS, report
 from benchmarks.peers.redis_server import PROGRAM
 from benchmarks.programs import HERE
 
+pytestmark = pytest.mark.long
+
 
 def test_ratios_are_taken_within_each_turn():
     rates = {REDIS: (100, 200, 400), "ours": (300, 100, 320)}

@@ -6,6 +6,8 @@ import pytest
 
 from benchmarks.common.checkout import Checkout, CheckoutError
 
+pytestmark = pytest.mark.nightly
+
 
 def test_a_checkout_that_is_not_installed_is_refused_with_the_remedy(tmp_path):
     with pytest.raises(CheckoutError, match=r"do not run: install it with `make -C"):

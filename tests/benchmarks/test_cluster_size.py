@@ -8,6 +8,8 @@ from benchmarks.metadata import cluster_size
 from benchmarks.metadata.cluster_size import HEADER, Row, Work
 from penstock.client.local.cluster import PENSTOCKD
 
+pytestmark = pytest.mark.long
+
 
 def test_a_record_costs_what_the_nodes_do_beyond_their_rest():
     rest, spaced, together = Work(10, 2.4, 10, 0), Work(5, 3.2, 3_005, 1_000), Work(5, 1.7, 1_005, 1_000)
@@ -16,7 +18,6 @@ def test_a_record_costs_what_the_nodes_do_beyond_their_rest():
     assert {one.count("|") for one in HEADER.splitlines()} == {line.count("|")}
 
 
-@pytest.mark.long
 def test_it_measures_real_nodes_and_leaves_nothing_behind(tmp_path, monkeypatch):
     monkeypatch.setattr(cluster_size, "SETTLE_S", 0)
     with cluster_size.running(3, PENSTOCKD, tmp_path, None) as cluster:

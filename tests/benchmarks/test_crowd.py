@@ -4,8 +4,12 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from benchmarks.load.crowd import Round, report
 from benchmarks.programs import HERE
+
+pytestmark = pytest.mark.nightly
 
 
 def rounds(*figures):

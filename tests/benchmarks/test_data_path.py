@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 pytest.importorskip("penstock.protocol.compiled_messages", reason="without compiled code, Python reads each message")
 MOST_CALLS = 132
 

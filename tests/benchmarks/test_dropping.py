@@ -4,7 +4,11 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from benchmarks.storage.dropping import COMPACTOR, compactors
+
+pytestmark = pytest.mark.nightly
 
 
 def test_only_children_that_compact_are_found():

@@ -6,6 +6,8 @@ import pytest
 
 from benchmarks.availability.failover_phases import Try, moments_in
 
+pytestmark = pytest.mark.long
+
 KILLED_S = datetime(2026, 12, 20, 12, 0, 0, tzinfo=UTC).timestamp()
 
 

@@ -7,8 +7,9 @@ import pytest
 
 from benchmarks.go_programs import HERE
 
+pytestmark = pytest.mark.nightly
 
-@pytest.mark.long
+
 @pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
 def test_the_loops() -> None:
     done = subprocess.run(["go", "test", "."], cwd=HERE / "go_harness", capture_output=True, text=True, check=False)

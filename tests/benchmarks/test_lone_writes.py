@@ -9,6 +9,8 @@ import pytest
 from benchmarks.clients.lone_writes import CONTROL, THIS, report
 from benchmarks.programs import HERE
 
+pytestmark = pytest.mark.long
+
 
 def test_ratios_are_taken_within_each_turn():
     lines = list(report({"old": (1, 2, 4), "new": (3, 1, 3.2)}))

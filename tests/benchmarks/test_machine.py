@@ -12,6 +12,8 @@ from benchmarks.common.machine import describe, interpreter_of
 from benchmarks.common.procfs import Usage, usage
 from benchmarks.common.quiet import STEP_S, TIMEOUT_S, wait_quiet
 
+pytestmark = pytest.mark.long
+
 MOUNTS = r"""21 1 8:1 / / rw - ext4 /dev/sda rw
 22 21 0:5 / /mem rw shared:1 - tmpfs tmpfs rw
 23 22 8:2 / /mem/a\040disk rw - xfs /dev/sdb rw

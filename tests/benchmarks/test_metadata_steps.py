@@ -2,7 +2,11 @@
 
 import random
 
+import pytest
+
 from benchmarks.metadata.metadata_steps import large_image, steps
+
+pytestmark = pytest.mark.nightly
 
 
 async def test_each_step_has_a_time() -> None:

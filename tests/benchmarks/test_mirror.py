@@ -1,7 +1,11 @@
 """The table of the mirror's benchmark. Its measurements need Kafka: `python -m benchmarks.mirror --quick` runs them."""
 
+import pytest
+
 from benchmarks.mirrors.mirror import copy_table
 from benchmarks.mirrors.mirror_sites import KAFKA, MIRROR_MAKER, PENSTOCK, RESTORE, Copy
+
+pytestmark = pytest.mark.nightly
 
 
 def test_the_aims_are_judged_by_the_ratios_within_rounds():

@@ -12,6 +12,8 @@ from penstock.client import Admin
 from penstock.client.security.credentials import credentials_from
 from tests.cluster.conftest import CALM
 
+pytestmark = pytest.mark.nightly
+
 KNOWN = {workload.name: workload for workload in workloads(short=True)}
 needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
 

@@ -1,7 +1,11 @@
 """When the records of an open loop are due, and where they go."""
 
+import pytest
+
 from benchmarks.pace import Pace
 from tests.benchmarks.fakes import workload
+
+pytestmark = pytest.mark.long
 
 
 def paced(**fields: object) -> Pace:

@@ -13,6 +13,8 @@ from benchmarks.system import UnavailableError
 from benchmarks.workloads import Workload
 from penstock.client.bench.histogram import LatencyHistogram
 
+pytestmark = pytest.mark.nightly
+
 SERVER = Server("n1", Path("/data") / "n1", client_port=1, cluster_port=2, http_port=3)
 WORKLOAD = Workload("series", "series", 1, 3, "all", 100, records=4)
 

@@ -14,6 +14,8 @@ from benchmarks.peers.kafka.brokers import KafkaSystem
 from benchmarks.system import UnavailableError
 from benchmarks.workloads import ACKS_LEADER, Workload
 
+pytestmark = pytest.mark.nightly
+
 PORTS = [1001, 1002, 1003, 2001, 2002, 2003]
 
 

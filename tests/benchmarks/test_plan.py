@@ -7,6 +7,8 @@ from benchmarks.plan import COMPARISONS, PUBLISHED, QUICK_LEFT_OUT, comparisons,
 from benchmarks.registry import MODULES
 from benchmarks.workloads import workloads
 
+pytestmark = pytest.mark.long
+
 EVERY = workloads(short=False)
 KNOWN = {workload.name: workload for workload in EVERY}
 

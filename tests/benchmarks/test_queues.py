@@ -16,6 +16,8 @@ from benchmarks.workloads import workloads
 from tests.benchmarks.fakes import results, run
 from tests.cluster.conftest import CALM
 
+pytestmark = pytest.mark.nightly
+
 KNOWN = {workload.name: workload for workload in workloads(short=True)}
 COMPARED = ("penstock", "limit", "penstock-kafka", "kafka-synced", "jetstream-synced")
 NAMES = ("queue-20", "queue-1", "tail-wait", "queue-wait")

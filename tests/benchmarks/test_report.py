@@ -15,6 +15,8 @@ from benchmarks.summary import Spread, Summary
 from benchmarks.table import Table, aims, cell, tables
 from tests.benchmarks.fakes import results, run, workload
 
+pytestmark = pytest.mark.long
+
 BATCH = workload("batch-64k", records=1000, record_bytes=1024)
 OPEN = workload("open-5k", "open_loop", records=0, rate=5000, record_bytes=1024)
 CPU_AIM = "parallel-1000: µs of CPU of all nodes for each batch"

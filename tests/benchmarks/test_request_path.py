@@ -5,6 +5,8 @@ import uvloop
 
 from benchmarks.requests.request_path import WAYS, cost
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(("way", "most"), [("Publish", 40), ("Kafka's protocol", 125)])
 def test_a_record_of_128_senders_takes_few_calls_of_python_functions(way: str, most: int) -> None:

@@ -4,6 +4,8 @@ import pytest
 
 from benchmarks.storage.restore_point import Span, main, waits_ms
 
+pytestmark = pytest.mark.long
+
 
 def test_a_wait_that_outlasts_its_window_counts_in_full():
     writes = [Span(0, 1), Span(1, 3), Span(3, 7), Span(7, 8)]

@@ -17,6 +17,8 @@ from benchmarks.same_program.results import Results, RowResult, Turn
 from benchmarks.same_program.rows import Row
 from benchmarks.same_program.work import Done, TurnError, Work
 
+pytestmark = pytest.mark.long
+
 WORK = Work("127.0.0.1:1", "run", "topic", 6, 1000)
 
 
@@ -174,7 +176,6 @@ def test_a_turn_whose_records_are_missing_fails_alone_and_leaves_no_topic(monkey
     assert [site.stored for site in sites.values()] == [{}, {}]
 
 
-@pytest.mark.long
 def test_a_short_run_on_penstock_stores_its_rows_and_leaves_nothing_else(tmp_path):
     rows, out = ["rdkafka-1k", "rdkafka-commit-each"], tmp_path / "results.json"
     options = f"--systems penstock --rows {','.join(rows)} --rounds 1 --scale 0.02 --folder {tmp_path} --out {out}"

@@ -6,6 +6,8 @@ from benchmarks.common import procfs
 from benchmarks.lanes import Lanes
 from tests.benchmarks.fakes import workload
 
+pytestmark = pytest.mark.long
+
 
 def test_the_warm_up_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     used = {11: 100.0, 12: 200.0}

@@ -5,6 +5,8 @@ import pytest
 from benchmarks.load.soak_load import Schedule
 from benchmarks.load.soak_summary import Sample, lines, summarize
 
+pytestmark = pytest.mark.nightly
+
 
 def sample(at_s: float, memory: float) -> Sample:
     usage = {"cpu_s": at_s / 10, "rss": memory * 2, "rss_anon": memory}

@@ -20,6 +20,8 @@ from benchmarks.warmth import WarmUp
 from benchmarks.workloads import Workload
 from tests.benchmarks.fakes import DRIVE, FakeSystem, results, workload
 
+pytestmark = pytest.mark.nightly
+
 
 class Bench:
     """A suite of fakes in a folder."""

@@ -8,6 +8,8 @@ from benchmarks.storage.tier_history import HistorySize
 from penstock.client.backup.locations.index_tree import FANOUT
 from penstock.client.backup.plans.pack_plan import MERGED_RUNS, MERGES
 
+pytestmark = pytest.mark.long
+
 
 def test_pages_have_stored_and_generated_objects_in_one_order():
     bucket, rests = CountingBucket(), sorted(f"{number}.a" for number in range(700))

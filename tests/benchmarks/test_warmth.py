@@ -8,6 +8,8 @@ from benchmarks.warmth import LEAST_S, MOST_S, WarmUp, describe, ended, is_stead
 from penstock.client.bench.histogram import LatencyHistogram
 from tests.benchmarks.fakes import results, run, workload
 
+pytestmark = pytest.mark.long
+
 
 def rounds(*medians_us: int, tail: int = 10) -> list[LatencyHistogram]:
     """Of 1,000 latencies in each round, 20 are `tail` times the median."""

@@ -20,6 +20,8 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import ProcessCluster, create_topic
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 NODES = (1, 2, 3)
 SEGMENTS = 6
 
@@ -35,7 +37,6 @@ async def _fill(bootstrap: str, disks: Disks) -> list[bytes]:
     return values
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 async def test_all_nodes_repair_their_damage_and_one_that_ends_is_noticed(tmp_path: Path) -> None:
     with Disks(tmp_path / "disks") as disks:

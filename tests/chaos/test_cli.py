@@ -21,6 +21,8 @@ from penstock.client.local.ports import free_ports
 from tests.forks import program
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 PATIENCE_S = 240
 
 
@@ -91,7 +93,7 @@ def test_list_names_every_scenario_and_why_a_fault_cannot_be_done(tmp_path: Path
     assert "not here: no proxies" in text
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_a_run_and_what_it_leaves(tmp_path: Path, proxies: None) -> None:
     """Run, told as done the second time; checked again; reported again; its schedule performed again."""
@@ -125,7 +127,7 @@ def test_a_run_and_what_it_leaves(tmp_path: Path, proxies: None) -> None:
     assert not nodes_below(tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_a_history_that_lost_a_record_is_invalid(tmp_path: Path, proxies: None) -> None:
     """Taken out of both final readings of a real run: exit code 1, and the record named."""
     run = chaos("run", "--scenario", "quick-control", "--duration", "2", cwd=tmp_path)
@@ -143,7 +145,7 @@ def test_a_history_that_lost_a_record_is_invalid(tmp_path: Path, proxies: None) 
     assert str(lost) in checked.stdout
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt_ends_everything_that_was_begun(tmp_path: Path, proxies: None, number: signal.Signals) -> None:
     command = [sys.executable, "-m", "penstock.chaos", "run", "--scenario", "processes", "--faults", "pause-leader"]
@@ -202,7 +204,7 @@ def foreign(tmp_path: Path, proxies: None) -> Iterator[Foreign]:
         found.server.close()
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_somebody_elses_cluster(tmp_path: Path, foreign: Foreign) -> None:
     """Killed by its file's commands, cut at its own proxies; left running, enabled, and without our toxics."""

@@ -19,6 +19,8 @@ from penstock.chaos.shims import preload
 from penstock.chaos.shims.clock import FakeClock
 from penstock.chaos.shims.preload import Preload, Preloads
 
+pytestmark = pytest.mark.long
+
 CHILD = """
 import datetime, sys, time
 for line in sys.stdin:

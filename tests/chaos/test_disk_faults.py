@@ -24,7 +24,7 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import POLL_S, ProcessCluster, create_topic
 from tests.nodes import formatted, running
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.nightly, pytest.mark.own_cluster]
 
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in FAULTS}
 NODES = (1, 2, 3)
@@ -126,7 +126,6 @@ async def until_gone(site: Site, node_id: int) -> None:
             await asyncio.sleep(POLL_S)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "hit", "majority"), [("power-loss-node", (2,), True), ("power-loss-all", (2, 3, 1), False)]
 )
@@ -142,7 +141,6 @@ async def test_a_loss_of_power_ends_nodes_and_loses_nothing_acknowledged(
     assert f"{len(hit)} of {len(hit)} nodes were running, {len(hit)} disks were without power" in found.evidence
 
 
-@pytest.mark.long
 async def test_a_node_that_another_fault_starts_without_power_gets_it_nevertheless(site: Site, disks: Disks) -> None:
     injected = await inject(site, "power-loss-node")
     await site.cluster.do(Action.START, 2)
@@ -150,7 +148,6 @@ async def test_a_node_that_another_fault_starts_without_power_gets_it_neverthele
     assert not disks.is_dark(2)
 
 
-@pytest.mark.long
 async def test_a_failed_sync_ends_the_node_and_healing_starts_it(site: Site, kept: _Kept) -> None:
     injected = await inject(site, "fsync-errors", syncs=1, after=0)
     await kept.add()  # the others go on
@@ -159,14 +156,12 @@ async def test_a_failed_sync_ends_the_node_and_healing_starts_it(site: Site, kep
     assert found == Hit(hit=True, evidence="1 syncs failed or were delayed; the node had ended")
 
 
-@pytest.mark.long
 async def test_a_fault_that_nobody_met_is_no_hit(site: Site) -> None:
     injected = await inject(site, "fsync-errors", syncs=1, after=1 << 40)
     found = await injected.heal()
     assert found == Hit(hit=False, evidence="0 syncs failed or were delayed; the node kept running")
 
 
-@pytest.mark.long
 async def test_a_slow_disk_delays_and_nothing_ends(site: Site, kept: _Kept) -> None:
     injected = await inject(site, "slow-disk", delay_ms=20)
     await kept.add()
@@ -175,7 +170,6 @@ async def test_a_slow_disk_delays_and_nothing_ends(site: Site, kept: _Kept) -> N
     assert found.evidence.endswith("syncs failed or were delayed; the node kept running")
 
 
-@pytest.mark.long
 async def test_a_full_disk_refuses_appends_and_the_others_go_on(site: Site, kept: _Kept) -> None:
     injected = await inject(site, "disk-full", who="leader", leave_bytes=0)
     (node_id,) = injected.effect.nodes
@@ -189,7 +183,6 @@ async def test_a_full_disk_refuses_appends_and_the_others_go_on(site: Site, kept
     assert found.evidence == "[0] bytes were free; 1 of 1 nodes refused appends"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["bit-flips", "truncation", "lost-disk"])
 async def test_a_disk_that_is_lost_is_replaced(site: Site, disks: Disks, name: str) -> None:
     injected = await inject(site, name)
@@ -205,7 +198,6 @@ async def test_a_disk_that_is_lost_is_replaced(site: Site, disks: Disks, name: s
     disks.regain(1)
 
 
-@pytest.mark.long
 async def test_no_second_disk_is_lost_while_one_is(site: Site, disks: Disks, monkeypatch: pytest.MonkeyPatch) -> None:
     injected = await inject(site, "lost-disk")
     monkeypatch.setattr("penstock.chaos.faults.disk_loss.WHOLE_TIMEOUT_S", 1.0)

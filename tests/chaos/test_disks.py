@@ -18,6 +18,8 @@ from penstock.chaos.mount_register import MountRegister, sweep
 from penstock.chaos.mounts import MountError, is_mounted
 from tests.storage.support import append, batch, new_log, new_store, settle
 
+pytestmark = pytest.mark.long
+
 BYTES = 32 << 20
 
 

@@ -10,6 +10,8 @@ from penstock.chaos.external import ExternalCluster, ExternalLink, load
 from tests.refusing import REFUSING
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 GOOD = """
 toxiproxy = "127.0.0.1:8474"
 command_timeout_s = 30

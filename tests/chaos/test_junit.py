@@ -4,7 +4,11 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
 
+import pytest
+
 from penstock.chaos.junit import Case, case_of, skipped, write_junit
+
+pytestmark = pytest.mark.long
 
 ANOMALY = {"kind": "lost-write", "message": "value 3", "topic": "t", "partition": 0, "operations": []}
 AIM = {"name": "Back", "measured": 3.0, "wanted": 10.0, "unit": "s", "met": True, "detail": ""}

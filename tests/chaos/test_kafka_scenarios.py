@@ -9,6 +9,8 @@ from penstock.chaos.programs import prepare
 from penstock.chaos.run import Run, RunError, RunOptions
 from penstock.chaos.scenario import SCENARIOS
 
+pytestmark = pytest.mark.long
+
 
 def missing() -> dict[str, str]:
     return {name: found.missing for name, found in SCENARIOS.items() if found.missing is not None}

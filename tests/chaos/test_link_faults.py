@@ -25,6 +25,8 @@ from tests.chaos.proxied import Client, Echo, EchoCluster, KnownRoles, disturbed
 from tests.refusing import REFUSING
 from tests.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 NODES, HOSTS = (1, 2, 3), ("c1", "c2")
 SHAPE = Shape(nodes=NODES, voters=NODES, hosts=HOSTS)
 PEERS = tuple(Link(a, b) for a, b in permutations(NODES, 2))

@@ -20,6 +20,8 @@ from tests.chaos.proxied import Client, Echo, disturbed, started
 from tests.refusing import REFUSING
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 CUT, OTHER, CLIENTS = Link(1, 2), Link(2, 1), Link("c1", 2)
 DROP = {("timeout", "upstream"), ("timeout", "downstream")}
 SAMPLES = """

@@ -13,6 +13,8 @@ from penstock.chaos.local import LocalCluster, LocalOptions
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 
+pytestmark = pytest.mark.long
+
 
 class SlowCluster(DevCluster):
     """Starts its node when `go_on` is set."""

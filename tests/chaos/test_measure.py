@@ -8,6 +8,8 @@ from penstock.chaos.history import entries
 from penstock.chaos.measure import Aim, FaultMeasure, Measures, measure
 from tests.chaos.histories import Script
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def script(tmp_path: Path) -> Script:

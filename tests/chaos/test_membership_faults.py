@@ -19,7 +19,7 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import ProcessCluster, create_topic, running_cluster, site_of
 from tests.waiting import poll_until
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.nightly, pytest.mark.own_cluster]
 
 SHAPE = Shape(nodes=(1, 2, 3, 4), voters=(1, 2, 3), hosts=("c1",))
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in FAULTS}

@@ -12,11 +12,12 @@ from tests.chaos.broken_node import BREAKS
 from tests.chaos.mutant_table import MUTANTS, Mutant
 from tests.chaos.mutants import KNOWN, SEEDS, look_for
 
+pytestmark = pytest.mark.nightly
+
 HERE = ("acked at the local commit", "reads above HW", "unknown is failed")
 """Those that show soonest; `python -m tests.chaos.mutants` tries them all."""
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", HERE)
 def test_a_bug_makes_a_run_invalid(name: str, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from penstock.v1 import producer_service_pb2_grpc, topic_service_pb2, topic_serv
 from tests.chaos.proxied import binary
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 HOST = "c1"
 
 

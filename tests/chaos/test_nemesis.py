@@ -23,6 +23,8 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import running_cluster, site_of
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Noted:
@@ -306,6 +308,7 @@ async def test_the_other_fields_of_a_second_entry_are_those_of_the_first(stage: 
     assert {**first, "majority": False, "time": again["time"]} == again
 
 
+@pytest.mark.nightly
 async def test_real_nodes_run_when_a_cancelled_run_has_ended(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster") as cluster, Recorder(tmp_path / "history") as recorder:
         site = site_of(cluster)

@@ -28,6 +28,8 @@ from penstock.chaos.plan import (
     waves,
 )
 
+pytestmark = pytest.mark.long
+
 SHAPE = Shape(nodes=(1, 2, 3, 4), voters=(1, 2, 3), hosts=("c1", "c2"))
 
 

@@ -21,7 +21,7 @@ from penstock.client.local.ports import free_ports
 from tests.chaos.processes import ProcessCluster, create_topic, running_cluster, site_of
 from tests.chaos.workload.running import until
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.nightly, pytest.mark.own_cluster]
 
 SHAPE = Shape(nodes=(1, 2, 3), voters=(1, 2, 3), hosts=("c1",))
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in (*FAULTS, *groups.FAULTS)}
@@ -86,7 +86,6 @@ async def test_a_node_relapses_until_it_is_healed(site: Site, kills: bool, steps
     assert await who_runs(site) == [1, 2, 3]
 
 
-@pytest.mark.long
 async def test_roles_are_resolved_when_the_fault_is_injected(site: Site) -> None:
     await create_topic(site.cluster.bootstrap, "roles", partitions=1)
 
@@ -106,7 +105,6 @@ async def test_roles_are_resolved_when_the_fault_is_injected(site: Site) -> None
         pass
 
 
-@pytest.mark.long
 async def test_without_anybody_who_answers_the_first_running_node_of_the_order_is_hit(site: Site) -> None:
     for node_id in (1, 2):
         await site.cluster.do(Action.KILL, node_id)
@@ -117,7 +115,6 @@ async def test_without_anybody_who_answers_the_first_running_node_of_the_order_i
     assert await who_runs(site) == [3]
 
 
-@pytest.mark.long
 async def test_what_an_overlapping_fault_has_started_is_not_started_again(site: Site) -> None:
     injected = await inject(site, "kill-node")
     (node_id,) = injected.effect.nodes
@@ -127,7 +124,6 @@ async def test_what_an_overlapping_fault_has_started_is_not_started_again(site: 
     assert actions(site).count((Action.START, node_id)) == 1
 
 
-@pytest.mark.long
 async def test_a_node_that_is_frozen_answers_nothing_until_it_is_let_go(site: Site) -> None:
     injected = await inject(site, "pause-node")
     (node_id,) = injected.effect.nodes
@@ -137,7 +133,6 @@ async def test_a_node_that_is_frozen_answers_nothing_until_it_is_let_go(site: Si
     await until_healthy(site.cluster, [node_id])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("name", "count"), [("pause-node", 1), ("pause-all-briefly", 3)])
 async def test_frozen_nodes_are_said_to_be_hit(site: Site, name: str, count: int) -> None:
     evidence = f"{count} of {count} nodes had answered before, still existed and did not answer"
@@ -146,7 +141,6 @@ async def test_frozen_nodes_are_said_to_be_hit(site: Site, name: str, count: int
     await until_healthy(site.cluster, site.cluster.node_ids)
 
 
-@pytest.mark.long
 async def test_a_pause_that_freezes_nobody_has_hit_nobody(cluster: DevCluster, site: Site) -> None:
     class Lively(ProcessCluster):
         async def do(self, action: Action, node_id: int) -> None:
@@ -164,7 +158,6 @@ async def test_a_pause_that_freezes_nobody_has_hit_nobody(cluster: DevCluster, s
     assert seen.evidence.startswith("0 of 1 nodes")
 
 
-@pytest.mark.long
 async def test_all_are_frozen_at_once(site: Site) -> None:
     injected = await inject(site, "pause-all-briefly")
     assert (sorted(injected.effect.nodes), injected.effect.majority) == ([1, 2, 3], False)
@@ -173,7 +166,6 @@ async def test_all_are_frozen_at_once(site: Site) -> None:
     await until_healthy(site.cluster, site.cluster.node_ids)
 
 
-@pytest.mark.long
 async def test_killed_repeatedly(site: Site) -> None:
     injected = await inject(site, "kill-repeatedly")
     (node_id,) = injected.effect.nodes
@@ -184,7 +176,6 @@ async def test_killed_repeatedly(site: Site) -> None:
     assert actions(site)[-1] == (Action.START, node_id)
 
 
-@pytest.mark.long
 async def test_a_rolling_restart_waits_for_health_after_each_node(site: Site) -> None:
     injected = await inject(site, "rolling-restart")
     assert injected.effect.majority
@@ -193,7 +184,6 @@ async def test_a_rolling_restart_waits_for_health_after_each_node(site: Site) ->
     assert actions(site) == [(action, node_id) for node_id in order for action in (Action.STOP, Action.START)]
 
 
-@pytest.mark.long
 async def test_a_round_ends_where_the_cluster_does_not_become_healthy(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,7 +199,6 @@ async def test_a_round_ends_where_the_cluster_does_not_become_healthy(
     await site.cluster.do(Action.RESUME, 2)
 
 
-@pytest.mark.long
 async def test_whom_another_fault_has_killed_meanwhile_is_no_error(cluster: DevCluster, site: Site) -> None:
     class Dying(ProcessCluster):
         async def do(self, action: Action, node_id: int) -> None:
@@ -224,7 +213,6 @@ async def test_whom_another_fault_has_killed_meanwhile_is_no_error(cluster: DevC
     assert await who_runs(site) == [1, 2, 3]
 
 
-@pytest.mark.long
 async def test_a_failed_kill_leaves_all_running(cluster: DevCluster, site: Site) -> None:
     class Sturdy(ProcessCluster):
         async def do(self, action: Action, node_id: int) -> None:
@@ -238,7 +226,6 @@ async def test_a_failed_kill_leaves_all_running(cluster: DevCluster, site: Site)
     await until_healthy(site.cluster, site.cluster.node_ids)
 
 
-@pytest.mark.long
 async def test_a_failed_pause_leaves_all_going_on(cluster: DevCluster, site: Site) -> None:
     class Sturdy(ProcessCluster):
         async def do(self, action: Action, node_id: int) -> None:
@@ -273,7 +260,6 @@ def test_a_single_voter_has_no_minority(tmp_path: Path) -> None:
     assert BY_NAME["kill-minority"].missing(with_one) == "1 voters have no minority"
 
 
-@pytest.mark.long
 async def test_a_storm_passes_and_its_coordinator_is_found(site: Site) -> None:
     site = replace(site, groups=STORMY)
     await create_topic(site.cluster.bootstrap, "tossed", partitions=4)
@@ -299,7 +285,6 @@ async def test_a_storm_passes_and_its_coordinator_is_found(site: Site) -> None:
     assert await site.cluster.is_running(node)
 
 
-@pytest.mark.long
 async def test_a_storm_that_ends_by_itself_has_failed(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site = replace(site, groups=STORMY)
     monkeypatch.setattr(groups, "STORM_HZ", 0.0)

@@ -1,9 +1,13 @@
 """What the measures, the summary and the report say about a queue."""
 
+import pytest
+
 from penstock.chaos.report import write_report
 from penstock.chaos.run import judge
 from penstock.chaos.status import summary
 from tests.chaos.checker.queue_book import QueueBook
+
+pytestmark = pytest.mark.long
 
 
 def test_a_queue_with_a_job_that_two_workers_held(tmp_path):

@@ -10,6 +10,8 @@ from penstock.chaos.faults.registry import FAULTS, GROUPS
 from penstock.chaos.plan import LENGTHS_S, STEPWISE, make_plan
 from penstock.chaos.scenario import SCENARIOS
 
+pytestmark = pytest.mark.long
+
 SHAPES = (
     Shape(nodes=(1,), voters=(1,), hosts=("c1",)),
     Shape(nodes=(1, 2, 3), voters=(1, 2, 3), hosts=("c1", "c2")),

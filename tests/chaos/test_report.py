@@ -18,6 +18,8 @@ from penstock.chaos.report.plots import rows_of, timeline
 from penstock.chaos.status import WIDTH, summary
 from tests.chaos.histories import Script
 
+pytestmark = pytest.mark.nightly
+
 HOSTILE = "<script>alert('x')</script>&\"$x$"
 SECTIONS = ("verdict", "run", "aims", "timeline", "faults", "anomalies", "operations", "logs")
 VOID = {"meta", "br", "link", "img", "hr"}
@@ -318,7 +320,6 @@ def test_a_folder_that_is_none_of_a_run_is_refused(tmp_path: Path) -> None:
         write_report(tmp_path)
 
 
-@pytest.mark.long
 def test_a_long_run_with_many_faults_makes_no_huge_page(script: Script, folder: Folder) -> None:
     for number in range(100):
         script.write(number * 72.0)

@@ -15,6 +15,8 @@ from penstock.chaos.shims.faulty_disk import SOURCE, FaultyDisk, SyncCounts
 from penstock.chaos.shims.preload import Preload, Preloads
 from tests.chaos.workload.running import until
 
+pytestmark = pytest.mark.long
+
 CHILD = """
 import fcntl, lmdb, os, sys
 plain = os.open("plain", os.O_RDWR | os.O_CREAT)

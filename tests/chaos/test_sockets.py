@@ -7,6 +7,8 @@ import pytest
 
 from penstock.chaos.sockets import open_connections
 
+pytestmark = pytest.mark.long
+
 
 def test_it_works_in_a_process_where_inet_ntop_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
     # Importing pysyncobj, as nodes do, replaces it by a function that works on Windows only.

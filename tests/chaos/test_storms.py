@@ -4,12 +4,15 @@ import random
 from collections.abc import AsyncIterator
 
 import grpc
+import pytest
 
 from penstock.chaos.faults.base import Group
 from penstock.chaos.faults.storms import RebalanceStormMembers
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1 import group_service_pb2_grpc
 from penstock.v1.common_pb2 import TopicPartition
+
+pytestmark = pytest.mark.long
 
 REVOKED = pb.Assignment(generation=2, revoked=[TopicPartition(topic_id=bytes(16), partition=0)])
 

@@ -14,6 +14,8 @@ from penstock.chaos.scenario import SCENARIOS, TIERS
 from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
 from penstock.chaos.workload import ORDERS, Senders, TopicPlan
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has leases")
 def test_opening_an_object_would_wait_until_the_location_is_healed(tmp_path):
@@ -32,7 +34,6 @@ def test_tiers_need_a_cluster_of_their_own(tmp_path):
         Run(RunOptions(SCENARIOS["tiers"], 1, tmp_path, cluster_file=tmp_path / "cluster.toml")).perform()
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_a_run_whose_records_stay_on_the_disks_is_not_valid(tmp_path):
     try:

@@ -21,6 +21,8 @@ from tests.chaos.proxied import binary, started
 from tests.refusing import REFUSING
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 STARTER = """
 import sys

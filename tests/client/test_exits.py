@@ -9,9 +9,10 @@ import pytest
 from penstock.client import blocking
 from tests.client.conftest import ServedCluster
 
+pytestmark = pytest.mark.long
+
 PROJECT = Path(__file__).parents[2]
 ALL = [b"%d" % number for number in range(100)]
-LONG = pytest.mark.long
 
 
 def run(served: ServedCluster, name: str, *host: str) -> subprocess.CompletedProcess[str]:
@@ -32,49 +33,46 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
         ("late_atexit", 0),
         ("child_with_late_thread", 0),
         ("async_sigterm_handler", 0),
-        *(
-            pytest.param(name, code, marks=LONG)
-            for name, code in {
-                "sigterm_handler": 0,
-                "exit_of_typer": 3,
-                "async_exit_of_click": 0,
-                "never_closed": 0,
-                "uncaught": 1,
-                "late_thread": 0,
-                "thread_pool": 0,
-                "exit_in_callback": 0,
-                "child_spawn": 0,
-                "child_forkserver": 0,
-                "pool": 0,
-                "pool_with_thread": 0,
-                "terminated_in_a_wait": 0,
-                "pool_with_handler": 0,
-                "ctrl_c_at_the_end_of_a_child": 0,
-                "ctrl_c_while_a_child_waits_for_its_queue": 0,
-                "child_that_spawns": 0,
-                "used_at_import_in_forkserver": 0,
-                "used_at_import_in_pool": 0,
-                "process_pool": 0,
-                "fork_with_records": 0,
-                "async_exit_in_with": 0,
-                "async_exit_during_close": 0,
-                "async_exit_in_task_groups": 0,
-                "async_opened_again_after_exit": 0,
-                "async_closed_again_after_exit": 0,
-                "async_all_cancelled_after_exit": 0,
-                "async_exit_beside_the_block": 0,
-                "async_exit_of_a_groups_task": 0,
-                "async_close_with_a_timeout_of_its_own": 0,
-                "second_close_before_a_hard_exit": 0,
-                "async_uncaught": 1,
-                "async_loop_left": 0,
-                "async_loop_left_by_an_exit": 0,
-                "async_exit_with_a_wrapped_loop": 0,
-                "async_loop_in_daemon_thread": 0,
-                # In Python 3.14, a task that has forked never ends in the child, with or without a client.
-                **({"async_fork_with_records": 0} if sys.version_info < (3, 14) else {}),
-            }.items()
-        ),
+        *{
+            "sigterm_handler": 0,
+            "exit_of_typer": 3,
+            "async_exit_of_click": 0,
+            "never_closed": 0,
+            "uncaught": 1,
+            "late_thread": 0,
+            "thread_pool": 0,
+            "exit_in_callback": 0,
+            "child_spawn": 0,
+            "child_forkserver": 0,
+            "pool": 0,
+            "pool_with_thread": 0,
+            "terminated_in_a_wait": 0,
+            "pool_with_handler": 0,
+            "ctrl_c_at_the_end_of_a_child": 0,
+            "ctrl_c_while_a_child_waits_for_its_queue": 0,
+            "child_that_spawns": 0,
+            "used_at_import_in_forkserver": 0,
+            "used_at_import_in_pool": 0,
+            "process_pool": 0,
+            "fork_with_records": 0,
+            "async_exit_in_with": 0,
+            "async_exit_during_close": 0,
+            "async_exit_in_task_groups": 0,
+            "async_opened_again_after_exit": 0,
+            "async_closed_again_after_exit": 0,
+            "async_all_cancelled_after_exit": 0,
+            "async_exit_beside_the_block": 0,
+            "async_exit_of_a_groups_task": 0,
+            "async_close_with_a_timeout_of_its_own": 0,
+            "second_close_before_a_hard_exit": 0,
+            "async_uncaught": 1,
+            "async_loop_left": 0,
+            "async_loop_left_by_an_exit": 0,
+            "async_exit_with_a_wrapped_loop": 0,
+            "async_loop_in_daemon_thread": 0,
+            # In Python 3.14, a task that has forked never ends in the child, with or without a client.
+            **({"async_fork_with_records": 0} if sys.version_info < (3, 14) else {}),
+        }.items(),
     ],
 )
 def test_the_records_arrive_once(served: ServedCluster, name: str, code: int) -> None:
@@ -83,7 +81,6 @@ def test_the_records_arrive_once(served: ServedCluster, name: str, code: int) ->
     assert [record.value for record in served.cluster.records(name)] == ALL
 
 
-@LONG
 @pytest.mark.parametrize(
     ("name", "host"),
     [
@@ -99,7 +96,6 @@ def test_the_same_in_greenlets(served: ServedCluster, name: str, host: str) -> N
     assert [record.value for record in served.cluster.records(name)] == ALL
 
 
-@LONG
 @pytest.mark.parametrize(
     ("name", "records", "why"),
     [
@@ -124,7 +120,6 @@ def test_one_warning_says_how_many_were_given_up_and_why(
     assert "never retrieved" not in done.stderr
 
 
-@LONG
 @pytest.mark.parametrize(
     ("name", "why"), [("open_transaction", "the program ended"), ("exit_in_transaction", "SystemExit ended its block")]
 )
@@ -137,7 +132,6 @@ def test_an_exit_aborts_the_open_transaction(served: ServedCluster, name: str, w
         assert next(iter(consumer)).value == b"after it"
 
 
-@LONG
 def test_ctrl_c_in_a_wait_has_a_short_traceback(served: ServedCluster) -> None:
     done = run(served, "ctrl_c_in_a_wait")
     assert done.stderr.endswith("KeyboardInterrupt\n")

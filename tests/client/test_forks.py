@@ -11,7 +11,7 @@ import pytest
 from tests.client.certificates.made import certificates, server_credentials
 from tests.client.conftest import ServedCluster
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")]
 COPIES_AT_ONCE = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="only Linux has files in memory")
 PROJECT = Path(__file__).parents[2]
 MADE = "was made in process PARENT; make one in each process, after the fork"
@@ -73,14 +73,12 @@ def test_forks_among_threads_that_send_lose_and_double_nothing(served: ServedClu
     assert sorted(record.value for record in served.cluster.records("orders")) == sorted(expected)
 
 
-@pytest.mark.long
 def test_a_child_opens_an_asyncio_producer_again_without_its_parents_records(served: ServedCluster) -> None:
     served.cluster.create("orders")
     assert run(served, "with_asyncio") == [f"inherited: ClientClosedError: the producer {MADE}", "1", "2"]
     assert len(served.cluster.records("orders")) == 3
 
 
-@pytest.mark.long
 def test_credentials_from_before_the_fork_work_in_a_child(served: ServedCluster, tmp_path: Path) -> None:
     folder = certificates(tmp_path / "tls", "alice")
     served.cluster.create("orders")
@@ -91,7 +89,6 @@ def test_credentials_from_before_the_fork_work_in_a_child(served: ServedCluster,
     assert run(served, "with_tls", str(folder)) == ["tls: 1", "of grpc: 2", "own: GetMetadataResponse", "exit 0"]
 
 
-@pytest.mark.long
 def test_credentials_that_no_copy_can_use_say_so_in_a_child(served: ServedCluster) -> None:
     served.cluster.create("orders")
     local, *others = run(served, "with_local_credentials")
@@ -99,7 +96,6 @@ def test_credentials_that_no_copy_can_use_say_so_in_a_child(served: ServedCluste
     assert others == ["plain: 0", "own: GetMetadataResponse"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("parent", "calls"),
     [
@@ -118,27 +114,23 @@ def test_a_childs_own_calls_work_before_and_after_it_uses_a_client(
     assert [record.value for record in served.cluster.records("orders")] == [b"parent", *[b"child"] * 3, b"parent"]
 
 
-@pytest.mark.long
 def test_a_childs_own_calls_work_without_grpcios_fork_support(served: ServedCluster, monkeypatch) -> None:
     served.cluster.create("orders")
     monkeypatch.setenv("GRPC_ENABLE_FORK_SUPPORT", "0")
     assert run(served, "without_fork_support") == ["GetMetadataResponse GetMetadataResponse on the copy: True"]
 
 
-@pytest.mark.long
 def test_a_child_serves_with_asyncio_while_its_parent_runs_it(served: ServedCluster) -> None:
     served.cluster.create("orders")
     assert run(served, "with_a_server") == ["b'served'"]
 
 
-@pytest.mark.long
 @COPIES_AT_ONCE
 def test_a_copy_runs_the_installed_files_code_and_is_loaded_only_for_a_client(served: ServedCluster) -> None:
     served.cluster.create("orders")
     assert run(served, "untouched") == [str(["cygrpc"] * count) for count in (2, 2, 3)]
 
 
-@pytest.mark.long
 def test_a_child_leaves_its_parents_transaction_alone(served: ServedCluster) -> None:
     served.cluster.create("orders")
     assert run(served, "in_a_transaction") == [
@@ -149,7 +141,6 @@ def test_a_child_leaves_its_parents_transaction_alone(served: ServedCluster) -> 
     assert served.cluster.transactions.committed("orders") == [b"parent"]
 
 
-@pytest.mark.long
 def test_a_child_that_cannot_load_grpc_again_says_what_to_do(served: ServedCluster) -> None:
     served.cluster.create("orders")
     said, ended = run(served, "without_a_copy")

@@ -8,6 +8,8 @@ import pytest
 
 from tests.client.conftest import ServedCluster
 
+pytestmark = pytest.mark.long
+
 PROJECT = Path(__file__).parents[2]
 
 
@@ -23,7 +25,9 @@ def run(module: str, *arguments: str) -> list[str]:
     "host",
     [
         "gevent",
-        *(pytest.param(one, marks=pytest.mark.long) for one in ("gevent-preloaded", "gevent-with-threads", "eventlet")),
+        "gevent-preloaded",
+        "gevent-with-threads",
+        "eventlet",
     ],
 )
 def test_greenlets(served: ServedCluster, host: str) -> None:
@@ -33,7 +37,6 @@ def test_greenlets(served: ServedCluster, host: str) -> None:
     assert [record.value for record in served.cluster.records("orders")] == [b"0"] * 20 + [b"awaited", b"last"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("library", ["freezegun", "time_machine"])
 def test_a_set_clock(served: ServedCluster, library: str) -> None:
     """Records get the time that was set. Lingering, polls and the time limits of calls still end."""

@@ -19,8 +19,9 @@ from penstock.client.blocking.loop_thread import EventLoopThread
 from tests.client.conftest import ServedCluster
 from tests.client.test_docs import FORKING
 
+pytestmark = pytest.mark.long
+
 PROJECT = Path(__file__).parents[2]
-LONG = pytest.mark.long
 LOG = logging.getLogger("penstock.client")
 (QUEUED,) = (one for one in FORKING if "logging.Handler" in one)
 DIRECT = """
@@ -106,14 +107,12 @@ def test_the_lines_of_several_threads_arrive_in_order(served: ServedCluster, han
     assert by_thread == [f"{name} {number}" for name in range(4) for number in range(50)]
 
 
-@LONG
 def test_under_gevent_the_client_starts_in_the_callers_greenlet(served: ServedCluster) -> None:
     served.cluster.create("logs")
     assert run(served, "first_used_elsewhere", "gevent").stderr == ""
     assert published(served) == ["sent", "logged"]
 
 
-@LONG
 @pytest.mark.skipif(sys.platform == "win32", reason="there is no fork here")
 def test_a_forked_child_publishes(served: ServedCluster) -> None:
     served.cluster.create("logs")
@@ -121,7 +120,6 @@ def test_a_forked_child_publishes(served: ServedCluster) -> None:
     assert published(served) == ["first child", "parent", "second child", "parent"]
 
 
-@LONG
 @pytest.mark.parametrize("name", ["lost_at_exit", "lost_at_shutdown", "lost_at_shutdown gevent", "lost_while_it_runs"])
 def test_a_lost_line_gives_one_warning_and_that_gives_no_more(served: ServedCluster, name: str) -> None:
     done = run(served, *name.split())
@@ -129,12 +127,10 @@ def test_a_lost_line_gives_one_warning_and_that_gives_no_more(served: ServedClus
     assert "a producer gave up 1 record" in done.stderr  # the program may have no other handler
 
 
-@LONG
 def test_the_manuals_handler_reports_a_lost_line_on_stderr(served: ServedCluster) -> None:
     assert losses(run(served, "lost_at_exit", handler=QUEUED).stderr) == [1]
 
 
-@LONG
 @pytest.mark.parametrize("wait", ["flush", "room"])
 def test_a_handler_may_begin_to_wait_while_a_callback_waits_for_its_lock(served: ServedCluster, wait: str) -> None:
     served.cluster.create("logs")
@@ -142,7 +138,6 @@ def test_a_handler_may_begin_to_wait_while_a_callback_waits_for_its_lock(served:
     assert sorted(published(served)) == ["callback", "program", "sent", "sent", "sent", "sent"]
 
 
-@LONG
 def test_loguru_structlog_and_sentry_see_lines_as_without_a_client(served: ServedCluster) -> None:
     served.cluster.create("logs")
     command = [sys.executable, "-m", "tests.client.observed_program", served.cluster.bootstrap(), "lines"]
@@ -183,13 +178,11 @@ def test_a_sink_of_loguru_may_wait_while_callbacks_log(served: ServedCluster, na
     assert sorted(published(served)) == lines
 
 
-@LONG
 def test_logging_may_be_configured_anew(served: ServedCluster) -> None:
     done = run(served, "lost_at_a_new_configuration")
     assert "a producer gave up 1 record" in done.stdout + done.stderr
 
 
-@LONG
 @pytest.mark.parametrize("host", [(), ("gevent",)], ids=["threads", "gevent"])
 def test_each_line_is_counted_if_the_cluster_is_silent_and_the_buffer_full(
     served: ServedCluster, host: tuple[str, ...]
@@ -199,7 +192,6 @@ def test_each_line_is_counted_if_the_cluster_is_silent_and_the_buffer_full(
     assert sum(losses(run(served, "full_buffer", *host).stdout)) == 30
 
 
-@LONG
 def test_callbacks_may_log_and_warn_while_a_handler_waits_for_them(served: ServedCluster) -> None:
     served.cluster.create("logs")
     assert run(served, "callbacks").stderr == ""

@@ -11,6 +11,8 @@ import penstock.client
 from penstock.client.network import forks
 from tests.client.conftest import ServedCluster
 
+pytestmark = pytest.mark.long
+
 
 def output_of(program: str, *arguments: str) -> list[str]:
     command = [sys.executable, "-c", program, *arguments]

@@ -14,7 +14,7 @@ from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.queues.queueing import AGAIN, DONE, GIVE_UP, seconds
 from tests.console.conftest import WAIT_MS, log_in
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 expect.set_options(timeout=WAIT_MS)
 MARKUP = "<img src=x onerror=alert(1)>/a?b#c"
 

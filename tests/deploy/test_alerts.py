@@ -35,6 +35,8 @@ from tests.nodes import formatted, running
 from tests.simulation.lasting.promql import ALERTS
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 RULES = {rule["alert"]: rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]}
 USED = {name for rule in RULES.values() for name in re.findall(r"\b(?:penstock|process)_\w+", rule["expr"])}
 END = 75

@@ -53,7 +53,7 @@ SINCE_0_16 = (
     " extraVolumes extraVolumeMounts initContainers extraContainers priorityClassName podSecurityContext"
     " securityContext commonLabels commonAnnotations serviceAccount service serviceMonitor tier backup"
 )
-pytestmark = pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")]
 
 Resource = dict[str, Any]
 

@@ -8,6 +8,8 @@ from penstock.node.cluster.node_admin import check_downtime
 from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 
 def metrics(*, fenced=0, behind=0, follows=0):
     return parse_metrics(

@@ -26,7 +26,7 @@ from tests.docs.repository import ROOT
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")]
 NODES, CHECK = ("StatefulSet", "log-penstock"), ("Job", "log-penstock-check")
 MIRROR, SERVICE = ("Deployment", "log-penstock-mirror"), ("StatefulSet", "log-penstock-backup")
 CLIENTS = "log-penstock-clients-tls"
@@ -174,7 +174,6 @@ def backup_pod(site, folder, secret, more):
     return site.pod(values, SERVICE, folder, {"root": secret})
 
 
-@pytest.mark.long
 def test_the_backup_service_goes_on_when_its_token_is_rotated(site, tmp_path):
     first = site.secret("backup")
     pod = backup_pod(site, tmp_path, first, "every: 1s")
@@ -186,7 +185,6 @@ def test_the_backup_service_goes_on_when_its_token_is_rotated(site, tmp_path):
         wait_until(pod.log, lambda log: log.count("written") > made + 1)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 def test_a_paused_backup_pod_takes_commands_and_ends_on_sigterm(site, tmp_path, monkeypatch):
     pod = backup_pod(site, tmp_path, site.secret("backup"), "paused: true")
@@ -200,7 +198,6 @@ def test_a_paused_backup_pod_takes_commands_and_ends_on_sigterm(site, tmp_path, 
         assert process.wait() == 0
 
 
-@pytest.mark.long
 def test_a_stopping_node_says_that_its_token_is_refused_and_takes_the_renewed_one(site, tmp_path, monkeypatch):
     first, said = site.secret("operator"), []
     pod = site.pod(SECURE, NODES, tmp_path, {"operator": first})
@@ -222,7 +219,6 @@ def test_a_stopping_node_says_that_its_token_is_refused_and_takes_the_renewed_on
     assert "the whole cluster stops" in said[-1]
 
 
-@pytest.mark.long
 def test_the_check_logs_in_and_so_does_the_command_line_in_a_node(site, tmp_path, monkeypatch, capsys):
     secrets = {"operator": site.secret("operator")}
     site.pod(SECURE, CHECK, tmp_path / "check", secrets).enter(monkeypatch)

@@ -9,7 +9,7 @@ import pytest
 from deploy.helm.penstock.files import hooks
 from tests.deploy.test_chart import CHART, HELM, KUBERNETES, MIRROR_OF_PENSTOCK, helm, rendered
 
-pytestmark = pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")]
 NODES = "StatefulSet", "log-penstock"
 BY_VARIABLE = "env: [{name: PENSTOCK_CLUSTER_ID, value: one}]"
 

@@ -9,7 +9,7 @@ import pytest
 
 from penstock._build import STAMP, commit_of
 
-pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="no git")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("git") is None, reason="no git")]
 
 
 def git(folder: Path, *arguments: str) -> str:

@@ -24,6 +24,8 @@ from penstock.node.settings.config import load
 from tests import waiting
 from tests.docs.repository import ROOT
 
+pytestmark = pytest.mark.long
+
 DOCKER = ROOT / "deploy" / "docker"
 SERVICE = ROOT / "deploy" / "systemd" / "penstock.service"
 COMPOSE = yaml.safe_load((DOCKER / "compose.yaml").read_text())
@@ -174,7 +176,6 @@ def test_the_compose_file_is_well_made() -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.long
 def test_disks_found_a_cluster_only_if_all_are_empty(tmp_path: Path) -> None:
     """The service `format` of the Compose file. Here the disks belong to their user at once."""
     *shell, script = COMPOSE["services"]["format"]["command"]
@@ -264,7 +265,7 @@ def pods(home: Path) -> Iterator[Pods]:
             process.wait(WAIT_S)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(900)  # processes that import everything start twelve times
 def test_containers_restart_one_after_the_other_when_the_others_can_carry_on(tmp_path: Path) -> None:
     with pods(tmp_path) as cluster:

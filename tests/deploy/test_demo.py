@@ -13,6 +13,8 @@ from deploy.demo.ledger import Ledger
 from penstock.client import Delivery, PenstockError, Record
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -76,7 +78,7 @@ def test_the_demo_reads_back_what_was_acknowledged_and_leaves_nothing(tmp_path: 
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_an_interrupted_demo_leaves_nothing(tmp_path: Path) -> None:
     env = {**os.environ, "TMPDIR": str(tmp_path)}
     with subprocess.Popen(

@@ -12,6 +12,8 @@ import pytest
 from examples.totals.__main__ import verdict
 from examples.totals.orders import CUSTOMERS, Orders
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -37,7 +39,7 @@ def test_a_wrong_total_is_found(orders: Orders, found: dict[bytes, int], *, good
     assert verdict(orders, found, "no run") is good
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_the_totals_are_exact_after_kills_and_nothing_is_left(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "examples.totals", "--kills", "3"],
@@ -53,7 +55,7 @@ def test_the_totals_are_exact_after_kills_and_nothing_is_left(tmp_path: Path) ->
     assert_nothing_is_left(tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_an_interrupted_example_leaves_nothing(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-m", "examples.totals"],

@@ -17,6 +17,8 @@ from penstock.client.local.ports import free_ports
 from penstock.client.security.credentials import credentials_from
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.nightly
+
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 800  # a first run compiles gRPC
 TOOLS = {"Python": "python3", "Node.js": "npm", "Go": "go", "Java": "mvn", "Rust": "cargo"}
@@ -65,7 +67,6 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy
 
 
-@pytest.mark.long
 @pytest.mark.timeout(TIMEOUT_S + 60)
 @pytest.mark.parametrize("language", TOOLS)
 def test_a_program_publishes_and_reads_in_a_group(language: str, environment: dict[str, str], folder: Path) -> None:
@@ -90,7 +91,6 @@ def check_worker(language: str, environment: dict[str, str], folder: Path) -> No
     assert counts() == (before + sum(line.startswith("packed ") for line in packed), 0)
 
 
-@pytest.mark.long
 def test_the_commands_for_a_shell(environment: dict[str, str], folder: Path) -> None:
     if shutil.which("buf", path=environment["PATH"]) is None:
         pytest.skip("there is no buf command")

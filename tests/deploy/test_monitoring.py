@@ -3,8 +3,12 @@
 import json
 import re
 
+import pytest
+
 from tests.docs.repository import ROOT
 from tests.simulation.lasting.promql import shipped_alerts
+
+pytestmark = pytest.mark.long
 
 DASHBOARD = ROOT / "deploy" / "grafana" / "penstock.json"
 TABLE = (ROOT / "docs" / "metrics.md").read_text().partition("<!-- metrics")[2].partition("<!-- end of metrics")[0]

@@ -17,6 +17,8 @@ from packaging.utils import canonicalize_name
 from penstock import __version__
 from tests.ports import base_port
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 LINKS = {link.name: link.resolve() for link in (ROOT / "penstock").iterdir() if link.is_symlink()}
 COMMIT = "0123abcd"
@@ -94,7 +96,7 @@ def test_the_wheel_declares_its_programs_and_its_license(wheel: Path) -> None:
     assert only.endswith(".dist-info/licenses/LICENSE")
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_a_wheel_built_from_the_sdist_is_the_same(tree: Path, wheel: Path, tmp_path: Path) -> None:
     (tmp_path / "sdist").mkdir()
     (tmp_path / "wheel").mkdir()
@@ -128,7 +130,6 @@ def test_one_wheel_has_the_compiled_code_for_all_pythons(wheel: Path) -> None:
     assert {Path(name).name.partition(".")[0] for name in compiled(wheel)} == written
 
 
-@pytest.mark.long
 def test_a_wheel_without_compiled_code_has_all_the_rest(tree: Path, wheel: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(tree, tmp_path / "tree", symlinks=True, ignore=shutil.ignore_patterns("build", "*.egg-info"))
     (tmp_path / "out").mkdir()
@@ -201,7 +202,6 @@ def check(folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=folder, env=environment, check=False, capture_output=True, text=True)
 
 
-@pytest.mark.long
 @needs_compiler
 def test_the_wheel_alone_runs_a_node_and_fails_its_check_without_a_module(wheel: Path, tmp_path: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:

@@ -28,6 +28,8 @@ from tests.deploy.test_monitoring import KINDS
 from tests.docs.repository import ROOT
 from tests.node.parts.compacting_node import HANGS
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 200.0
 
 

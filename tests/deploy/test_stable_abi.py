@@ -11,6 +11,8 @@ import pytest
 
 from tests import pythons
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 PARTS = ROOT / "proto/penstock/protocol"
 FOLDERS = (PARTS, ROOT / "client", ROOT / "storage", ROOT / "node")
@@ -77,7 +79,7 @@ def test_one_file_includes_pythons_headers() -> None:
     assert [file.name for file in SOURCES if "<Python.h>" in code_of(file)] == ["compiled_abi.h"]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_what_the_newest_python_builds_runs_on_the_oldest_and_the_other_way(tmp_path: Path) -> None:
     found = list(pythons.interpreters().values())
     if len(found) < 2 or sys.platform != "linux" or shutil.which("cc") is None:

@@ -4,8 +4,12 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
+
 from penstock._extras import install_command
 from tests.docs.repository import ROOT, texts
+
+pytestmark = pytest.mark.long
 
 PAGE = (ROOT / "docs" / "install.md").read_text()
 BY_NAME = re.compile(r"""(?:pipx? install|uv add|uv tool install)(?: +-[\w-]+)* +["']?penstock\b""")

@@ -2,8 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
 from penstock.node.listeners.kafka.server.versions import APIS
 from tests.node.listeners.kafka.generated import SCHEMAS
+
+pytestmark = pytest.mark.long
 
 TEXT = (Path(__file__).parents[2] / "docs" / "kafka.md").read_text()
 

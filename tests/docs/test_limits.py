@@ -21,6 +21,8 @@ from penstock.raft.metadata.apply_backup_reports import MAX_LOCATIONS
 from penstock.raft.metadata.image import EMPTY_IMAGE
 from tests.docs.repository import ROOT
 
+pytestmark = pytest.mark.long
+
 PAGE = (ROOT / "docs/operations/limits.md").read_text()
 OF_ONE_REQUEST = """
     OPEN_REQUEST_BYTES PLAIN_REQUEST_BYTES REQUEST_OBJECTS

@@ -18,6 +18,8 @@ from penstock.protocol.keys import murmur2, partition_of
 from penstock.protocol.reasons import Reason
 from penstock.v1 import record_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 TEXT = (ROOT / "docs" / "protocol.md").read_text()
 

@@ -17,6 +17,8 @@ from penstock.client.cli.records.lines import DEFAULTS as PRODUCER_PROPERTIES
 from penstock.node.settings.config import NodeLimits, load
 from tests.docs.repository import ROOT, texts
 
+pytestmark = pytest.mark.long
+
 CLI = "".join(path.read_text() for path in ROOT.glob("docs/cli/*.md"))
 COMMANDS = (ROOT / "docs" / "reference" / "commands.md").read_text()
 ARCHITECTURE = (ROOT / "ARCHITECTURE.md").read_text()

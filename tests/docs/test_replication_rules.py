@@ -7,6 +7,8 @@ import pytest
 
 from tests.docs.repository import ROOT, texts
 
+pytestmark = pytest.mark.long
+
 PAGE = (ROOT / "docs" / "internals" / "replication-rules.md").read_text()
 SECTIONS = {
     int(rule): text

@@ -17,6 +17,8 @@ from penstock.protocol import limits
 from penstock.protocol.text_files import MAX_FILE_BYTES
 from tests.docs.repository import ROOT
 
+pytestmark = pytest.mark.long
+
 PHRASES = {
     "docs/reference/limits.md": (
         f"{frames.MAX_FRAME_BYTES >> 20} MiB for `Produce`, {frames.MAX_OTHER_BYTES >> 20} MiB for others",

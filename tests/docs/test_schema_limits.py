@@ -2,9 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from penstock.node.network.http_server import MAX_BODY_BYTES
 from penstock.node.schemas.rest.listener import MAX_CONNECTIONS
 from penstock.protocol import limits
+
+pytestmark = pytest.mark.long
 
 TEXT = (Path(__file__).parents[2] / "docs/operations/schema-registry.md").read_text()
 

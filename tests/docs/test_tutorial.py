@@ -18,6 +18,8 @@ from tests.docs.repository import ROOT
 from tests.docs.terminal import INSTALLS, check, fits, steps, terminal
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 PAGE = (ROOT / "docs" / "tutorial.md").read_text()
 ADDRESS = "127.0.0.1:9092"
 """Of the reader's first node. The test has its own, on a free port."""
@@ -29,7 +31,6 @@ def patched(text: str, diff: str) -> str:
     return text.replace(old, new)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(shutil.which("bash") is None, reason="the tutorial is typed into bash")
 def test_the_tutorial_prints_what_it_shows(tmp_path: Path) -> None:
     # `penstock dev up` finds this cluster. One that it made itself would take the ports of the user's own.

@@ -2,8 +2,12 @@
 
 import re
 
+import pytest
+
 from penstock import __version__
 from tests.docs.repository import ROOT
+
+pytestmark = pytest.mark.long
 
 
 def test_the_changelog_begins_with_this_version() -> None:

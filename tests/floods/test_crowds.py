@@ -22,7 +22,7 @@ from tests.node.network.loop_grpc import ends
 from tests.node.network.stepped_tls import SteppedClient
 from tests.waiting import wait_until
 
-pytestmark = [needs_nghttp2, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.long, needs_nghttp2, pytest.mark.timeout(1_200)]
 
 CROWD = 5_000
 SLOW_S = 2.0

@@ -21,6 +21,8 @@ from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, frame, message, reset
 
+pytestmark = pytest.mark.long
+
 USERS_MIB = 700
 """What docs/operations/sizing.md states for 500 connections with TLS."""
 PUBLISH = "/penstock.v1.ProducerService/Publish"
@@ -106,6 +108,7 @@ def other_frames(_: Headers) -> Iterator[bytes]:
 
 
 FLOODS = (packed, half_sent, resets, idle_calls, long_headers, unread_responses, other_frames)
+AT_NIGHT = (idle_calls, long_headers, other_frames)
 
 
 class Crowd(NamedTuple):
@@ -184,7 +187,9 @@ def run(node: FloodedNode, crowd: Crowd, pieces: Iterable[bytes], toll: Toll, wo
 
 
 @needs_nghttp2
-@pytest.mark.parametrize("worst", FLOODS)
+@pytest.mark.parametrize(
+    "worst", [pytest.param(flood, marks=pytest.mark.nightly if flood in AT_NIGHT else ()) for flood in FLOODS]
+)
 def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -> None:
     node = request.getfixturevalue("node" if worst in {long_headers, unread_responses} else "shared_node")
     with node.flooded() as toll:
@@ -197,6 +202,7 @@ def node_of_users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FloodedN
         yield running
 
 
+@pytest.mark.nightly
 @needs_nghttp2
 @pytest.mark.parametrize("worst", [packed, resets, idle_calls, long_headers, other_frames])
 def test_callers_with_a_token_whose_floods_peak_early(node_of_users: FloodedNode, worst: Flood) -> None:
@@ -204,6 +210,7 @@ def test_callers_with_a_token_whose_floods_peak_early(node_of_users: FloodedNode
         run(node_of_users, users(node_of_users), worst(token_of(node_of_users)), toll, 2)
 
 
+@pytest.mark.nightly
 @needs_nghttp2
 @pytest.mark.parametrize("worst", [half_sent, unread_responses, many_records, unread_refusals])
 def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
@@ -211,6 +218,7 @@ def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
         run(node, users(node), worst(token_of(node)), toll, 4)
 
 
+@pytest.mark.nightly
 @needs_nghttp2
 def test_consumers_that_take_nothing(node: FloodedNode) -> None:
     for _ in range(8):
@@ -230,6 +238,7 @@ def test_consumers_that_take_nothing(node: FloodedNode) -> None:
         asyncio.run(flood(users(node), [consume], lambda: "a response has not been taken" in node.log()))
 
 
+@pytest.mark.nightly
 @needs_nghttp2
 def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(node: FloodedNode) -> None:
     context = node.nodes.issue("other", "elsewhere.example").context(node.nodes.path)

@@ -19,6 +19,8 @@ import pytest
 from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode
 from tests.node.schemas.http_client import Answer
 
+pytestmark = pytest.mark.long
+
 USERS_MIB = 450
 """A node grows by less, whatever users send to the HTTP ports."""
 ROUNDS = 3
@@ -213,6 +215,7 @@ def test_strangers_at_the_metrics(shared_node: FloodedNode) -> None:
         port.flood([*attacks("/metrics", "/metrics"), *[Attack(head("GET /metrics") * 5_000)] * 10], scrape)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["schemas", "console"])
 def test_users(node: FloodedNode, name: str) -> None:
     port, bearer = Port(node, name), f"Bearer {node.token}"

@@ -21,7 +21,10 @@ from penstock.protocol.payload import to_kafka
 from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode
 from tests.node.listeners.kafka.generated import both_ways
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the node's memory is read from /proc")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="the node's memory is read from /proc"),
+]
 
 USERS_MIB = 700
 """What docs/operations/sizing.md states for 500 connections with TLS."""
@@ -152,6 +155,7 @@ def test_strangers_that_trickle_and_fail_within_the_limits(shared_node: FloodedN
         uvloop.run(Flood(shared_node, scripts).run(piece=500))
 
 
+@pytest.mark.nightly
 def test_a_user_with_requests_that_are_half_sent_or_wait(node: FloodedNode) -> None:
     waiting = fetch([0], (4 << 20) - 200, max_wait_ms=60_000, min_bytes=1 << 30)
     scripts = (*[waiting] * 8, request("ApiVersions", 0) * 40_000, produce(TOPIC, [bytes(1 << 20)])[:-1])
@@ -159,6 +163,7 @@ def test_a_user_with_requests_that_are_half_sent_or_wait(node: FloodedNode) -> N
         uvloop.run(Flood(node, scripts, logs_in=True).run())
 
 
+@pytest.mark.nightly
 def test_a_user_that_takes_no_responses(node: FloodedNode) -> None:
     for _ in range(16):
         node.write(bytes(500_000))
@@ -166,6 +171,7 @@ def test_a_user_that_takes_no_responses(node: FloodedNode) -> None:
         uvloop.run(Flood(node, [fetch([0]) * 3], logs_in=True).run())
 
 
+@pytest.mark.nightly
 def test_a_user_with_requests_that_are_small_and_cost_much(node: FloodedNode) -> None:
     compacted = ("keys", 1, 1, [], [("cleanup.policy", "compact")])
     creation = request("CreateTopics", 4, topics=[compacted], timeout_ms=30_000)

@@ -18,6 +18,8 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage, ScramCredential, TokenInfo, UserInfo
 from tests.fuzz.damage import damaged, few
 
+pytestmark = pytest.mark.long
+
 TOKEN = token_text("00ff", bytes(32))
 TABLE = AccessControlImage(
     users={"alice": UserInfo("alice", tokens={"00ff": TokenInfo("00ff", hash_of(TOKEN), 0)})},

@@ -7,6 +7,7 @@ from itertools import pairwise
 from typing import Any
 
 import grpc
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,7 +23,7 @@ from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import frame, message
 
-pytestmark = needs_nghttp2
+pytestmark = [pytest.mark.long, needs_nghttp2]
 TURNS = 3
 STREAMS = st.sampled_from([1, 1, 3, 3, 5, 0, 2])
 WORDS = st.sampled_from([0, 1, 7, 8, 11, 65_535, (1 << 31) - 1, (1 << 32) - 1]).map(lambda number: number.to_bytes(4))

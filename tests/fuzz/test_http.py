@@ -5,6 +5,7 @@ import json
 from typing import Any
 from urllib.parse import quote
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from penstock.node.settings.config import Endpoint
 from tests.fuzz.damage import damaged, few
 from tests.node.network.http_wire import Wire
 from tests.node.schemas.schema_node import INT, SchemaNode
+
+pytestmark = pytest.mark.long
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5),

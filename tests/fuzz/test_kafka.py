@@ -18,6 +18,8 @@ from tests.fuzz.damage import damaged, few
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 from tests.node.listeners.kafka.test_messages import values, written
 
+pytestmark = pytest.mark.nightly
+
 REQUESTS = [name for name in MESSAGES if name.endswith("Request")]
 
 

@@ -10,6 +10,8 @@ from penstock.client.local.ports import free_ports
 from tests.nodes import formatted, running
 from tests.ports import base_port
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 60
 
 

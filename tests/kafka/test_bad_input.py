@@ -29,6 +29,8 @@ from tests.kafka.clients.python_clients import (
 )
 from tests.node.listeners.kafka.generated import both_ways
 
+pytestmark = pytest.mark.long
+
 
 def frame(key: int, version: int, body: bytes, *, flexible: bool = False) -> bytes:
     """A request with this header."""

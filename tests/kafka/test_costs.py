@@ -16,6 +16,8 @@ from tests.floods.test_kafka import packed
 from tests.kafka.access.raw_client import RawClient, part
 from tests.kafka.clients.python_clients import TIMEOUT_S
 
+pytestmark = pytest.mark.long
+
 TOPIC = "keys"
 NO_ID = bytes(16)
 

@@ -9,7 +9,7 @@ from tests.cluster.storage.test_damage import write_and_damage
 from tests.garbage import LEAVES_SOCKETS_OPEN
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
-pytestmark = LEAVES_SOCKETS_OPEN
+pytestmark = [pytest.mark.long, LEAVES_SOCKETS_OPEN]
 
 
 @pytest.mark.own_cluster

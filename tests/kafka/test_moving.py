@@ -10,6 +10,8 @@ from tests.kafka.access.raw_client import RawClient
 from tests.kafka.rules.asking import OF_TOPIC, TOPIC
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 REPLICAS = [[1, 2, 3], [3, 2, 1]]
 PREFERRED, UNCLEAN = 0, 1
 

@@ -15,6 +15,8 @@ from tests.kafka.clients.python_clients import Sent, confluent_writes, penstock_
 from tests.node.requests.test_admission_kafka import claiming
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
 UNSUPPORTED_VERSION = 35
 

@@ -11,6 +11,8 @@ from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.programs import until
 from tests.kafka.clients.python_clients import create
 
+pytestmark = pytest.mark.long
+
 NAME = "billing-1"
 
 

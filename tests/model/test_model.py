@@ -13,7 +13,7 @@ SMALL = "emptied=1 filled=1 log=1 values=1 open=1 alter=1 retain=1 messages=3"
 """A replica that has lost its disk comes back while the start of the log moves."""
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.nightly,
     pytest.mark.skipif(shutil.which("cargo") is None, reason="the model is in Rust, and cargo is not installed"),
 ]
 

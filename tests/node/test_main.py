@@ -12,6 +12,8 @@ from penstock.node.guard.access.first_administrator import named_administrator
 from penstock.node.guard.access.identity import hash_of
 from tests.forks import program
 
+pytestmark = pytest.mark.long
+
 
 def penstockd(*arguments: str) -> subprocess.CompletedProcess[str]:
     command = [*program("penstock.node.main"), *arguments]

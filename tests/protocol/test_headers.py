@@ -19,7 +19,10 @@ from penstock.protocol.kafka_records import KafkaRecords, encode_kafka_headers, 
 from tests.protocol.changed import changed
 from tests.protocol.leaks import check_for_leaks
 
-pytestmark = pytest.mark.skipif(compiled.checked_header is compiled.decline_header, reason="pip install --editable .")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(compiled.checked_header is compiled.decline_header, reason="pip install --editable ."),
+]
 USUAL = BatchHeader(1, 3, 50, 1_700_000_000_000, 1_700_000_000_009, 7, 2, 40, transactional=False, control=False)
 ODD = {
     "compression": (0, 2, 5, 6),

@@ -52,6 +52,8 @@ from penstock.protocol.payload import (
 from penstock.protocol.transcoding import PIECE_RECORDS
 from penstock.v1 import record_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 HERE = Path(__file__).parents[2] / "proto" / "conformance"
 VECTORS = json.loads((HERE / "kafka_batches.json").read_text())["batches"]
 BY_NAME = {vector["name"]: vector for vector in VECTORS}

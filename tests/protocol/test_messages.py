@@ -17,6 +17,8 @@ from penstock.protocol.reasons import Reason
 from tests.protocol.changed import changed
 from tests.protocol.leaks import check_for_leaks
 
+pytestmark = pytest.mark.long
+
 CODECS = pytest.mark.parametrize(
     "codec",
     [wire.REQUESTS, wire.RESPONSES, producer_service._REQUESTS, producer_service._RESPONSES],

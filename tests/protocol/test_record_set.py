@@ -20,6 +20,8 @@ from penstock.protocol.record_set import (
 )
 from penstock.v1 import record_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 Headers = list[tuple[str, bytes | None]]
 Row = tuple[bytes | None, bytes | None, int, Headers]
 MAX_INT64 = (1 << 63) - 1

@@ -23,6 +23,8 @@ from penstock.v1 import (
     producer_service_pb2_grpc,
 )
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 60.0
 
 

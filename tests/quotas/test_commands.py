@@ -14,6 +14,8 @@ from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.settings import Format, Settings
 from penstock.client.local.cluster import DevCluster
 
+pytestmark = pytest.mark.long
+
 Quota = Callable[[str], tuple[int, str, str]]
 
 

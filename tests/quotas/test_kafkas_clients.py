@@ -9,10 +9,11 @@ from penstock.client.blocking import Admin
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.access.raw_client import RawClient, part
 
+pytestmark = pytest.mark.long
+
 RECORD_BYTES = 10_000
 
 
-@pytest.mark.long
 def test_a_producer_that_never_pauses_keeps_its_limit_and_writes_each_record_once(
     admin: Admin, node: DevCluster
 ) -> None:

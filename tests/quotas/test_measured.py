@@ -29,6 +29,8 @@ from tests.names import new_name
 from tests.nodes import formatted, running
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 RECORD = 100_000
 
 

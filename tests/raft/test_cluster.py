@@ -14,6 +14,8 @@ from penstock.raft.machine import MAX_COMMAND_BYTES
 from tests.raft.members import RETRY_S, WAIT_S, Ledger, Member, Members, settled
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 async def test_commands_from_every_node_are_applied_on_every_node_in_one_order(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
@@ -29,6 +31,7 @@ async def test_commands_from_every_node_are_applied_on_every_node_in_one_order(t
         assert [members[0].ledger.commands[place] for place in places] == commands
 
 
+@pytest.mark.first
 async def test_a_new_leader_takes_over_and_the_old_one_comes_back(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         first = await cluster.leader()

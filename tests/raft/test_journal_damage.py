@@ -23,6 +23,8 @@ from penstock.raft.journal_records import StoredSnapshot
 from tests.raft.damage_run import content
 from tests.systems.pages import PAGE
 
+pytestmark = pytest.mark.long
+
 SEED = 7
 """Fixed, so that the suite is the same each time; other seeds: python -m tests.raft.damage_run SEED COUNT KIND."""
 ROOT = Path(__file__).parents[2]

@@ -13,6 +13,8 @@ from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_disk import LmdbJournalDisk
 from penstock.raft.journal_records import StoredSnapshot
 
+pytestmark = pytest.mark.long
+
 MIB = 1024 * 1024
 ENTRY = b"\0" + b"x" * 500
 

@@ -25,6 +25,8 @@ from tests.raft import mutants
 from tests.raft.metadata.small import Bench
 from tests.simulation.consensus.world import Options, World
 
+pytestmark = pytest.mark.long
+
 Patch = pytest.MonkeyPatch
 Scenario = Callable[[Patch, type[RaftMachine]], None]
 

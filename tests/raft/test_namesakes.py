@@ -18,6 +18,8 @@ from penstock.v1 import common_pb2
 from tests.raft.members import WAIT_S, Member, Members, settled
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 UUID = "upgraded:5f0c1b1e"
 
 

@@ -12,6 +12,8 @@ from tests.mutation import mutant_of
 from tests.raft.test_transport import End, ends, numbered
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 Claims = type[NodeIdClaims]
 
 

@@ -11,6 +11,8 @@ from tests.released.bad_days.scene import PROGRAMS
 from tests.released.bad_days.stories import STORIES
 from tests.released.releases import RELEASES
 
+pytestmark = pytest.mark.long
+
 SHARED = {"celeryconfig.py", "shop.py"}
 FILES = {file.name for file in PROGRAMS.iterdir() if file.suffix in {".py", ".sh"}} - SHARED
 TIMEOUT_S = 900
@@ -31,7 +33,6 @@ def test_each_program_has_a_story_and_its_header_names_releases() -> None:
     assert {*named("releases"), *named("fails on")} <= {*RELEASES, REDIS}
 
 
-@pytest.mark.long
 @pytest.mark.timeout(TIMEOUT_S)
 def test_each_program_does_its_work_after_a_bad_day(tmp_path: Path) -> None:
     check(play(STORIES, tmp_path))

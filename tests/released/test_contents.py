@@ -28,6 +28,8 @@ from tests.released.left_data import CALM, NOTHING_EXPIRES, segments, unpack, un
 from tests.released.releases import LATER, SINCE_CELERY, SINCE_LINEAGE, SINCE_MIRRORS, SINCE_TIERS, read
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 
 def check(bootstrap: str, recorded: dict[str, Any]) -> None:
     found = contents.describe(bootstrap)
@@ -77,7 +79,6 @@ def test_a_record_has_a_queue_and_a_mirror(release: str) -> None:
     assert recorded["mirror mirrored states live"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", LATER)
 def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -> None:
     recorded = read(release, "data.json")
@@ -103,8 +104,8 @@ def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -
     shutil.rmtree(cluster.home)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("release", LATER)
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("release", [pytest.param(LATER[0], marks=pytest.mark.first), *LATER[1:]])
 def test_the_backup_is_restored_whole(
     release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:

@@ -17,6 +17,8 @@ from tests.storage.support import batch as new_batch
 from tests.storage.support import done
 from tests.storage.test_transactions import written
 
+pytestmark = pytest.mark.long
+
 FOUND = read(FIRST, "data.json")
 
 

@@ -23,6 +23,8 @@ from tests.nodes import running
 from tests.released.released_code import unpack_code
 from tests.released.releases import RELEASES
 
+pytestmark = pytest.mark.long
+
 
 @contextlib.contextmanager
 def short_lived_topics(admin: blocking.Admin) -> Iterator[None]:

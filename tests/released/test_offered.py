@@ -17,6 +17,8 @@ from tests.released import command_lines, messages, python_api, record
 from tests.released.record import unrecorded_settings
 from tests.released.releases import FIRST, RECORDED, RELEASES, read, read_messages
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_every_module_and_its_names_can_be_imported(release: str) -> None:

@@ -31,6 +31,8 @@ from tests.released.defaults import defaults
 from tests.released.released_code import unpack_code
 from tests.released.releases import FIRST, RELEASES
 
+pytestmark = pytest.mark.long
+
 FOLDER = Path(__file__).with_name("programs")
 SHARED = ("cases.py", "cases.sh", "jobs.py")
 COMMANDS = {"penstock": "penstock.client.cli", "penstockd": "penstock.node.main"}
@@ -126,7 +128,6 @@ def test_only_programs_of_0_12_need_a_variable() -> None:
     assert {(each.releases, each.today) for each in PROGRAMS if each.today} == {("ab8de40", "PENSTOCK_COMPAT=0.12")}
 
 
-@pytest.mark.long
 @pytest.mark.timeout(2 * TIMEOUT_S)
 def test_the_programs_of_all_releases_work_today(tmp_path: Path) -> None:
     with running(formatted(tmp_path / "cluster", new_plan(has_kafka=True))) as cluster:
@@ -134,7 +135,7 @@ def test_the_programs_of_all_releases_work_today(tmp_path: Path) -> None:
     shutil.rmtree(cluster.home)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(2 * TIMEOUT_S)
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: str) -> None:
@@ -146,7 +147,6 @@ def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: st
     shutil.rmtree(cluster.home)
 
 
-@pytest.mark.long
 def test_every_default_of_the_latest_release_is_the_same(tmp_path: Path) -> None:
     """The programs show what defaults do. This finds a change in one that no program uses."""
     path = os.pathsep.join(map(str, (unpack_code(tmp_path, RELEASES[-1]), FOLDER.parents[2])))

@@ -18,7 +18,7 @@ from tests.released.releases import RELEASES, read
 
 # ruff: noqa: F811 - the arguments of the tests are those fixtures
 
-pytestmark = pytest.mark.parametrize("release", RELEASES)
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("release", RELEASES)]
 ORDERS = TopicPartition("orders", 0)
 
 

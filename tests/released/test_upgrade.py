@@ -35,6 +35,8 @@ from tests.released.released_code import unpack_code
 from tests.released.releases import RELEASES, SINCE_MIRRORS, SINCE_TIERS
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
 STOP_S = 90.0
@@ -159,8 +161,9 @@ def digests(store: Path) -> dict[Path, int]:
     return {file: zlib.crc32(file.read_bytes()) for file in files}
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    "release", [*(pytest.param(older, marks=pytest.mark.nightly) for older in RELEASES[:-1]), RELEASES[-1]]
+)
 async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place(
     tmp_path: Path, release: str
 ) -> None:

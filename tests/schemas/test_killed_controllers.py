@@ -18,6 +18,8 @@ from penstock.v1 import schema_service_pb2 as pb
 from penstock.v1.cluster_service_pb2_grpc import ClusterServiceStub
 from penstock.v1.schema_service_pb2_grpc import SchemaServiceStub
 
+pytestmark = pytest.mark.long
+
 KILLS = 4
 CLIENTS = 6
 SHARED = 3
@@ -77,7 +79,6 @@ async def controller(channels: list[grpc.aio.Channel]) -> int:
     raise AssertionError
 
 
-@pytest.mark.long
 async def test_killed_controllers_lose_and_double_no_id(start_cluster: Callable[..., DevCluster]) -> None:
     cluster = start_cluster()
     async with AsyncExitStack() as stack:

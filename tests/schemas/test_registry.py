@@ -28,6 +28,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as pb
 from penstock.v1.schema_service_pb2_grpc import SchemaServiceStub
 
+pytestmark = pytest.mark.long
+
 ORDER = {"customer": "ä", "total": 7}
 AVRO = json.dumps(
     {

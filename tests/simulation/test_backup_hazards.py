@@ -35,6 +35,8 @@ from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.cleaning import Planner
 from tests.simulation.finishing import ScriptedWorld
 
+pytestmark = pytest.mark.long
+
 DEBITS, CREDITS, STATE = "debits", "credits", "state"
 EXPOSED = 4
 """The node without a vote. It has no replica of an internal topic, so its faults meet only the script's topics."""

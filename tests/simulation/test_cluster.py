@@ -17,6 +17,8 @@ from tests.simulation.cluster import World, cleaning, run, scripted
 from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.plan import options_of
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 SEEDS = (53, 78, 133, 156, 700_045)
 """Their plans have many different faults. Some have groups, cleanup or a fourth node, and the high one has racks."""
@@ -75,7 +77,6 @@ def test_the_real_store_makes_the_same_world(seed: int, monkeypatch: pytest.Monk
     assert result == run(seed, store="memory", options=options)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("seed", "durability"), [(500, "interval"), (501, "os")])
 def test_worlds_on_the_real_store(seed: int, durability: str) -> None:
     options = dataclasses.replace(options_of(seed), durability=durability, single_copies=False)

@@ -15,6 +15,8 @@ from tests.simulation.consensus.mutants import MUTANTS
 from tests.simulation.consensus.options import PROFILES, Options, profile_of
 from tests.simulation.consensus.world import World
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 CHUNK = 10
 QUICK_MUTANTS = (
@@ -33,7 +35,9 @@ FOUND = {
 """Seeds that showed a bug of the product when it was there."""
 
 
-@pytest.mark.parametrize("first", [0, pytest.param(CHUNK, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "first", [pytest.param(0, marks=pytest.mark.first), pytest.param(CHUNK, marks=pytest.mark.nightly)]
+)
 def test_worlds(first: int) -> None:
     for seed in range(first, first + CHUNK):
         assert run(seed).failure is None, f"replay: python -m tests.simulation.consensus --seeds {seed} --trace"

@@ -6,6 +6,8 @@ from tests.mutation import Mutant, caught
 from tests.simulation.copying import run
 from tests.simulation.copying.mutants import MUTANTS
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("seed", [0, 70])
 def test_each_record_is_copied_once(seed: int) -> None:

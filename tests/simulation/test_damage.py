@@ -8,6 +8,8 @@ from tests.simulation.damage import run
 from tests.simulation.damage.mutants import MUTANTS
 from tests.simulation.damage.plan import SCENES
 
+pytestmark = pytest.mark.long
+
 RARE = [pytest.param(seed, marks=pytest.mark.nightly) for seed in (7069, 7525)]
 """The checks of losses once took these for failures."""
 

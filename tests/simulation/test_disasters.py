@@ -7,6 +7,8 @@ from tests.simulation import disasters
 from tests.simulation.disasters import scenes
 from tests.simulation.disasters.mutants import MUTANTS
 
+pytestmark = pytest.mark.long
+
 
 def facts_of(scene):
     result = scenes.run(seed := scenes.first_seed(scene))

@@ -25,6 +25,8 @@ from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.finishing import AT_ONCE, DEAD, ROUNDS_S, TOPIC, failure_of
 from tests.simulation.queues import queueing
 
+pytestmark = pytest.mark.long
+
 
 async def the_slowest_queue_decides(s):
     await s.create(**AT_ONCE)

@@ -10,6 +10,8 @@ from tests.node.partitions.followers.mutants import CHANGES
 from tests.simulation.cluster.racks import rack_of
 from tests.simulation.finishing import TOPIC, ScriptedWorld
 
+pytestmark = pytest.mark.long
+
 
 class Reading:
     """A consumer in the rack of the topic's second replica."""

@@ -10,6 +10,8 @@ from tests.simulation import addresses, frail
 from tests.simulation.addresses import mutants as of_addresses
 from tests.simulation.frail import mutants as of_frail
 
+pytestmark = pytest.mark.long
+
 SEED = 1
 
 

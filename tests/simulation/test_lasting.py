@@ -16,6 +16,7 @@ SEEDS = (8, 11, 700_013)
 """A seed's first fault is KINDS[seed % len(KINDS)]. The high one has racks. HEALING has the other faults."""
 ALIKE = ("69 connections need not last", "117 a disk may hang", "117 the follower is always at fault")
 """A kept regression has the faults of the first. Other scripts have disks that hang or crawl, and lose packets."""
+AT_NIGHT = (*ALIKE, "72 no trial")
 
 
 @pytest.mark.long
@@ -35,7 +36,7 @@ def test_a_deliberate_bug_is_caught(mutant):
 @pytest.mark.parametrize(
     "mutant",
     [
-        pytest.param(one, id=one.name, marks=pytest.mark.nightly if one.name in ALIKE else pytest.mark.long)
+        pytest.param(one, id=one.name, marks=pytest.mark.nightly if one.name in AT_NIGHT else pytest.mark.long)
         for one in {one.worlds.plan: one for one in mutants.HEALING}.values()
     ],
 )
@@ -86,7 +87,7 @@ class KillsUnderSlowDisks(LastingWorld):
         self.truth.onset = self.scheduler.now
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_rule_117_changes_of_groups_get_the_time_that_slow_disks_need(monkeypatch):
     propose, outcomes = ConsumerGroupSubsystem._propose, []
 

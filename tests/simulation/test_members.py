@@ -10,6 +10,8 @@ from tests.simulation.members import mutants
 from tests.simulation.members.kafka_python import KafkaPython
 from tests.simulation.members.world import CLASSICS, CONSUMERS
 
+pytestmark = pytest.mark.long
+
 SEEDS = 30
 NEAR = 300
 """Seeds to try from a mutant's first one on. If more are needed, the worlds have changed: update the first seed."""

@@ -7,6 +7,8 @@ from tests.simulation import mirror
 from tests.simulation.mirror import mutants
 from tests.simulation.mirror.scripts import SCRIPTS, SEEDS
 
+pytestmark = pytest.mark.long
+
 FIRST_DRAWN = 100
 
 

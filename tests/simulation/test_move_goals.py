@@ -25,6 +25,8 @@ from tests.simulation.finishing import Script, failure_of
 from tests.simulation.test_followers import opened
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 A = TopicPartition("a", 0)
 
 

@@ -15,6 +15,8 @@ from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1 import topic_service_pb2
 from tests.simulation.finishing import TOPIC, failure_of
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = 6
 
 

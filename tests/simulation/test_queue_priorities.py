@@ -7,6 +7,8 @@ from tests.simulation.queues import ranked
 from tests.simulation.queues.ranked import mutants
 from tests.simulation.test_queues import facts_of
 
+pytestmark = pytest.mark.long
+
 SHOWN = ("done", "urgent jobs that passed others", "jobs of the share", "holds for reads", "holds of members")
 
 

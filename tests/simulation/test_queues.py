@@ -9,6 +9,8 @@ from tests.mutation import Edit, caught
 from tests.simulation import queues
 from tests.simulation.queues import mutants, queueing
 
+pytestmark = pytest.mark.long
+
 COMMON = (
     "done",
     "letters",

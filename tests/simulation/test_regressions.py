@@ -9,10 +9,15 @@ from tests.simulation.kept_mutants import MUTANTS
 from tests.simulation.runner.found import REGRESSIONS, read
 from tests.simulation.runner.worlds import NAMED
 
+pytestmark = pytest.mark.long
+
 FILES = sorted(REGRESSIONS.glob("*.json"))
+SLOW = ("two-needed-nodes-flap",)
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", [pytest.param(path, id=path.stem, marks=pytest.mark.nightly if path.stem in SLOW else ()) for path in FILES]
+)
 def test_what_failed_once_fails_no_more(path: Path) -> None:
     found = read(path)
     assert found.run().failure is None, f"{found.shows}; replay: make replay PLAN={path}"

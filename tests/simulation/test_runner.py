@@ -22,6 +22,8 @@ from tests.simulation.runner.results import SAMPLE, Chunk, Results, Tally, split
 from tests.simulation.runner.shrink import Plan, Shrinker
 from tests.simulation.runner.worker import Report
 
+pytestmark = pytest.mark.long
+
 TOY = "tests.simulation.runner.toy"
 MUTANTS = "tests.simulation.runner.toy_mutants"
 

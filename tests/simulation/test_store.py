@@ -7,6 +7,8 @@ from tests.simulation import store
 from tests.simulation.store import mutants
 from tests.simulation.store.plan import THEMES
 
+pytestmark = pytest.mark.long
+
 QUICK = ("acknowledged unsynced", "segment unsynced", "journal freed early", "format unsynced", "not undone")
 """Mutants that many worlds show. `make mutants WORLD=store` has all."""
 
@@ -22,7 +24,6 @@ def test_a_store_recovers_all_that_was_acknowledged():
     assert not missing
 
 
-@pytest.mark.long
 def test_more_worlds():
     seeds = (25, 35, 45, 118)  # 118 appends after a compaction for which there was no room
     failed = {seed: failure for seed in seeds if (failure := store.run(seed).failure) is not None}

@@ -4,6 +4,8 @@ import pytest
 
 from tests.simulation import threads
 
+pytestmark = pytest.mark.long
+
 SEED = 2
 
 

@@ -9,6 +9,8 @@ from tests.simulation import tiering
 from tests.simulation.tiering import scenes
 from tests.simulation.tiering.mutants import MUTANTS
 
+pytestmark = pytest.mark.long
+
 FACTS = ("moves of records off a disk", "reads from the tier", "reads of queues from the tier", "objects deleted")
 SEEDS = (11, 13, 9)
 """The searches for most deliberate bugs begin at these. The last one ends with a location that stays out of reach."""
@@ -51,7 +53,13 @@ def facts_of(scene, number=0):
     return result.facts
 
 
-@pytest.mark.parametrize(("scene", "facts"), SCENE_FACTS.items(), ids=SCENE_FACTS)
+@pytest.mark.parametrize(
+    ("scene", "facts"),
+    [
+        pytest.param(scene, facts, id=scene, marks=pytest.mark.nightly if scene == "trims" else ())
+        for scene, facts in SCENE_FACTS.items()
+    ],
+)
 def test_a_scene_ends_well_and_meets_what_it_is_about(scene, facts):
     """Seeds differ in their limits, so it may take several."""
     assert [name for name in facts if not any(facts_of(scene, number).get(name) for number in range(20))] == []

@@ -9,6 +9,7 @@ pytestmark = pytest.mark.long
 SCENES = [*dict.fromkeys(mutant.worlds for mutant in MUTANTS), scenes.retention_by_trusted_clocks]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_an_overstepped_tolerance_is_noticed_by_its_oracle(mutant):
     with mutant.apply():

@@ -17,14 +17,14 @@ from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.mutants import MUTANTS
 from tests.simulation.transactions.plan import CALM
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 CHUNK = 10
 SEEDS = 20
 
 
-@pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))]
-)
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_no_schedule_tears_a_transaction(first: int) -> None:
     committed = 0
     for seed in range(first, first + CHUNK):

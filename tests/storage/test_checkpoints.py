@@ -18,6 +18,8 @@ from penstock.storage.disk_space import DiskSpaceState
 from penstock.storage.state_transaction import StateStoreTransaction
 from tests.storage.support import append, batch, done, new_log, new_store, settle, use_small_limits
 
+pytestmark = pytest.mark.long
+
 KIB = 1024
 VALUE = b"v" * 16 * KIB
 

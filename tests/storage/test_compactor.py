@@ -32,6 +32,8 @@ from penstock.storage.log import Log
 from tests import waiting
 from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
 
+pytestmark = pytest.mark.long
+
 TASK = CompactionParameters(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
 
 

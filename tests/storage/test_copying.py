@@ -35,12 +35,15 @@ from tests.storage.damage_run import answers, fill
 from tests.storage.support import append, batch, done, formatted, key, new_log, new_store, options, settle
 from tests.storage.test_disk_space import BIG, MIB, leave_free_pages, on_disk, small_disk, sweep_all
 
+pytestmark = pytest.mark.long
+
 __all__ = ["small_disk"]  # a fixture
 
 SEED = 7
 INLINE_VALUE = b"inline" * 500
 ROOT = Path(__file__).parents[2]
 KINDS = {"bit": 20, "structure": 20, "zeros": 30, "misplaced": 30}
+AT_NIGHT = ("zeros", "misplaced")
 
 
 def bare() -> StoreOptions:
@@ -254,7 +257,9 @@ def test_what_a_copy_needs() -> None:
 # ---- damage
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=pytest.mark.nightly if kind in AT_NIGHT else ()) for kind in KINDS]
+)
 def test_a_damaged_store_is_never_copied_into_other_data(kind: str) -> None:
     count = KINDS[kind]
     command = [sys.executable, "-m", "tests.storage.damage_run", str(SEED), str(count), kind, "compact"]
@@ -318,6 +323,7 @@ def test_a_copy_that_the_disk_spoils_is_not_taken(tmp_path: Path, monkeypatch: p
 # ---- crashes
 
 
+@pytest.mark.nightly
 def test_kill_9_at_any_step_leaves_the_store_or_its_copy(tmp_path: Path) -> None:
     path = grown(tmp_path / "store")
     command = [sys.executable, "-m", "tests.storage.compact_run", str(path), "1"]

@@ -43,6 +43,8 @@ from tests.storage.damage_run import written
 from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle
 
+pytestmark = pytest.mark.long
+
 SEED = 7
 """Fixed, so that the suite is the same each time; other seeds: python -m tests.storage.damage_run SEED COUNT KIND."""
 LAST_PAGE_AT = 136
@@ -50,9 +52,12 @@ LAST_PAGE_AT = 136
 ROOT = Path(__file__).parents[2]
 KINDS = {"bit": 24, "head": 40, "structure": 30, "astray": 40, "zeros": 24, "sector": 12, "misplaced": 20}
 KINDS |= {"segment:head": 20, "segment:structure": 24, "segment:misplaced": 12, "journal:bit": 12}
+AT_NIGHT = ("head", "astray", "zeros", "misplaced")
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=pytest.mark.nightly if kind in AT_NIGHT else ()) for kind in KINDS]
+)
 def test_a_damaged_file_never_gives_other_data(kind: str) -> None:
     count = KINDS[kind]
     command = [sys.executable, "-m", "tests.storage.damage_run", str(SEED), str(count), kind]

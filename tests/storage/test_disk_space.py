@@ -49,6 +49,8 @@ from tests.storage.support import (
     settle,
 )
 
+pytestmark = pytest.mark.long
+
 BIG = b"v" * 100_000
 MIB = 1024 * 1024
 

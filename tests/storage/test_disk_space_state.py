@@ -38,6 +38,8 @@ from penstock.storage.env import StoreOptions
 from tests.storage.support import append, batch, commit, done, error_of, formatted, key, new_log, new_store, settle
 from tests.storage.test_disk_space import BIG, MIB, fill, goes_on_and_resumes, leave_free_pages, on_disk, sweep_all
 
+pytestmark = pytest.mark.long
+
 
 def look(store: Store) -> DiskSpaceState:
     Committer(store).update_room()

@@ -15,6 +15,8 @@ from penstock.chaos.shims.preload import Preloads
 from penstock.storage import Committer, Store, StoreOptions
 from tests.storage.support import append, batch, formatted, key, new_log, new_store, options
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 COMMIT = 2
 """The syncs of a commit of LMDB: its pages, then its meta page."""
@@ -49,7 +51,7 @@ def test_only_the_syncs_of_the_journal_depend_on_the_level(library: Path, tmp_pa
     }
 
 
-@pytest.mark.parametrize("level", ["commit", pytest.param("interval", marks=pytest.mark.long)])
+@pytest.mark.parametrize("level", ["commit", "interval"])
 def test_a_failed_sync_of_any_file_ends_the_process_and_loses_nothing(
     library: Path, tmp_path: Path, level: str
 ) -> None:

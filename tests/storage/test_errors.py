@@ -32,6 +32,8 @@ from tests.storage.support import CLUSTER, NODE, append, batch, done, formatted,
 from tests.storage.test_damage import raw_put
 from tests.systems.pages import PAGE
 
+pytestmark = pytest.mark.long
+
 TEXT = "the text of somebody else"
 STEPS = 20
 

@@ -50,6 +50,8 @@ from tests.storage.sweep_run import CHUNK_ROWS, KEPT
 from tests.storage.test_disk_space import BIG, MIB, sweep_all, without_fixed
 from tests.storage.test_disk_space_state import compact_log, keyed
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60
 DAY_S = 24 * 3600

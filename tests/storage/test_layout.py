@@ -11,6 +11,8 @@ from penstock.storage import DamagedStoreError, LogBatch, LogState, OpenTransact
 from penstock.storage.layout import BATCH_ROW_BYTES, LogRow
 from penstock.storage.producers import ProducerBatch, ProducerState, advance
 
+pytestmark = pytest.mark.long
+
 i64 = st.integers(-(2**63), 2**63 - 1)
 i32 = st.integers(-(2**31), 2**31 - 1)
 u64 = st.integers(0, 2**64 - 1)

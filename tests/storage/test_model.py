@@ -69,6 +69,8 @@ from tests.storage.model import ModelLog, ModelRecord
 from tests.storage.support import as_kafka, batch, crash_at_commit, formatted, key, options, use_small_limits
 from tests.storage.test_transactions import ended
 
+pytestmark = pytest.mark.long
+
 KEYS = [key(1, 0), key(1, 1), key(2, 0)]
 TRANSACTIONAL = (5, 6)
 PRODUCERS = [0, 1, 2**62, -2, -(2**63), *TRANSACTIONAL]
@@ -749,7 +751,7 @@ def check_epochs(log: Log, model: ModelLog) -> None:
 
 
 @pytest.mark.hypothesis
-@pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.nightly)])
 def test_store_is_what_the_model_says(monkeypatch: pytest.MonkeyPatch, examples: int) -> None:
     use_small_limits(monkeypatch)
     run_state_machine_as_test(

@@ -16,6 +16,8 @@ from penstock.v1 import record_pb2
 from tests.storage.support import append, as_kafka, batch, commit, done, new_log, new_store, settle, use_small_limits
 from tests.storage.test_transactions import ended
 
+pytestmark = pytest.mark.long
+
 ENDLESS = 2**40
 
 

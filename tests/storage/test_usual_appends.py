@@ -30,7 +30,10 @@ from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
 from tests.protocol.leaks import check_for_leaks
 from tests.storage.support import as_kafka, batch, commit, key, new_log, new_store, settle
 
-pytestmark = pytest.mark.skipif(changes.prepare_append is changes.decline, reason="pip install --editable .")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(changes.prepare_append is changes.decline, reason="pip install --editable ."),
+]
 
 
 def drawn_batch(base: int, epoch: int, rng: random.Random) -> LogBatch:

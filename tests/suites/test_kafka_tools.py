@@ -5,6 +5,8 @@ import pytest
 from tests.suites.kafka_tools import Call, made
 from tests.suites.results import Outcome, Result
 
+pytestmark = pytest.mark.long
+
 
 def test_a_call_works_if_it_prints_a_line_as_expected():
     assert made(Call("call", "printf 'one\\n%s\\n' $WORD", "^two$"), {**os.environ, "WORD": "two"}) == Result(

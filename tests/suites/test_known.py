@@ -4,6 +4,8 @@ from tests.suites.__main__ import LIST, SUITES
 from tests.suites.known import Known, compare, parse
 from tests.suites.results import Outcome, Result
 
+pytestmark = pytest.mark.long
+
 PASSED = Result("TestA", Outcome.PASSED)
 FAILED = Result("test_b::test_c[1.5]", Outcome.FAILED, "1 != 2")
 SKIPPED = Result("TestD", Outcome.SKIPPED)

@@ -1,6 +1,10 @@
 import json
 
+import pytest
+
 from tests.suites.results import Outcome, Result, of_go, of_pytest, with_exit_code
+
+pytestmark = pytest.mark.long
 
 
 def events(*events):

@@ -1,4 +1,4 @@
-"""Tests that cannot run everywhere, by the reason. conftest.py skips them there. The entries are as in tests.tiers.
+"""Tests that cannot run everywhere, by the reason. selection.py skips them there. Entries are as in `tiers.is_in`.
 
 A test may also say so by itself, with `skipif`.
 """

@@ -14,7 +14,7 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.nodes import running
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="it imitates others on Linux")]
+pytestmark = [pytest.mark.nightly, pytest.mark.skipif(sys.platform != "linux", reason="it imitates others on Linux")]
 
 MACOS = Path(__file__).parent / "macos"
 MUSL = """

@@ -24,6 +24,8 @@ from penstock.storage.segment_files import SegmentFiles
 from penstock.testing import BrokerStartError, LocalBroker
 from tests.storage.support import new_store, options
 
+pytestmark = pytest.mark.long
+
 LACKS = [
     (lmdb.MemoryError, errno.ENOMEM, "ulimit -v"),
     (lmdb.Error, errno.EMFILE, "ulimit -n"),

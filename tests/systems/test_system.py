@@ -14,6 +14,8 @@ import pytest
 import penstock
 from penstock import _system
 
+pytestmark = pytest.mark.long
+
 MIB = 1024 * 1024
 NOT_EVERYWHERE = re.compile(
     r"""\bos\.(posix_f\w+|f(data)?sync|O_(DIRECT|DSYNC|TMPFILE|PATH|NOATIME)|RWF_\w+|sched_\w+|pidfd_\w+|pipe2|waitid

@@ -14,6 +14,8 @@ from penstock.client import blocking
 from penstock.testing import BrokerStartError, LocalBroker
 from penstock.testing import broker as module
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 EXAMPLES = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/testing.md").read_text(), re.MULTILINE | re.DOTALL)
 

@@ -5,6 +5,8 @@ import pytest
 from penstock.chaos import bank
 from penstock.chaos.backups.checker import ANY_BACKUP, RESTORE_POINT, check
 
+pytestmark = pytest.mark.long
+
 ORDERS = [[1, 3, 5], [2, 4]]
 TELLER = bank.KAFKA_TELLER
 DEBIT, CREDIT = bank.entry_keys(TELLER)

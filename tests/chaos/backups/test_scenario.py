@@ -6,6 +6,8 @@ from penstock.chaos.run import VALID, Run, RunOptions
 from penstock.chaos.scenario import SCENARIOS
 from tests.chaos.test_scenarios import SEED, _proxies  # noqa: F401  a fixture
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)

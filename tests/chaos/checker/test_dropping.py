@@ -6,6 +6,8 @@ import pytest
 
 from tests.chaos.checker.build import Book, kinds
 
+pytestmark = pytest.mark.long
+
 TWO = "c1/send2.0"
 SIZE = 1_000
 KEPT = 2_000

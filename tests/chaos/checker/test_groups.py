@@ -8,6 +8,8 @@ from penstock.chaos.checker import HistoryError
 from tests.chaos.checker.build import kinds
 from tests.chaos.checker.group_book import GroupBook
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def book(tmp_path: Path) -> GroupBook:

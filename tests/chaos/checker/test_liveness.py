@@ -12,6 +12,8 @@ from penstock.chaos.checker.ingest import ingest
 from penstock.chaos.run import judge
 from penstock.chaos.status import summary
 
+pytestmark = pytest.mark.long
+
 
 @dataclass(frozen=True)
 class Story:

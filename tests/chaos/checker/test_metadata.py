@@ -6,6 +6,8 @@ import pytest
 
 from tests.chaos.checker.build import Book, kinds
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def book(tmp_path: Path) -> Book:

@@ -6,6 +6,8 @@ import pytest
 
 from tests.chaos.checker.build import Book, kinds
 
+pytestmark = pytest.mark.long
+
 ALL = [(0, 1), (1, 2), (2, 3)]
 
 

@@ -6,6 +6,8 @@ from penstock.chaos.checker import KINDS, HistoryError, jobs, leases
 from tests.chaos.checker.build import kinds
 from tests.chaos.checker.queue_book import QueueBook
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def book(tmp_path):

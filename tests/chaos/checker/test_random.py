@@ -12,6 +12,8 @@ from penstock.chaos.checker import KINDS, Verdict, check
 from tests.chaos.checker.corruptions import ALL, Choose, Corruption
 from tests.chaos.checker.model import STEPS, Entry, Model, Step
 
+pytestmark = pytest.mark.long
+
 LIES = 40
 """Histories for each kind of lie."""
 

@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.chaos.checker.group_book import GroupBook
+
+pytestmark = pytest.mark.long
 
 
 def book_with(folder: Path, *rounds: dict[str, list[int]]) -> GroupBook:

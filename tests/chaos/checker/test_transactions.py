@@ -7,6 +7,8 @@ import pytest
 
 from tests.chaos.checker.build import RC, Book, Records, kinds
 
+pytestmark = pytest.mark.long
+
 
 class Ledger(Book):
     """A history with transactions over the partitions 0 and 1 of `t`. In each, a marker follows at offset 1."""

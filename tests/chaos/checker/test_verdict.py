@@ -10,6 +10,8 @@ from penstock.chaos.checker import HistoryError, Verdict, check
 from penstock.chaos.checker.check import EXAMPLES
 from tests.chaos.checker.build import RC, RU, Book, kinds
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def book(tmp_path: Path) -> Book:

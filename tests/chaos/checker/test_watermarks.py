@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from penstock.chaos.checker.stairs import Stairs
 from tests.chaos.checker.build import RC, RU, Book, kinds
 
+pytestmark = pytest.mark.long
+
 ALL = [(0, 1), (1, 2), (2, 3)]
 
 

@@ -6,6 +6,8 @@ from penstock.chaos.history import HistoryError
 from penstock.chaos.mirror.checker import KINDS, check, has_mirror
 from tests.chaos.mirror.histories import COMPACTED, ORDERS, PROMOTE_AT, TRANSFERS, TRIMMED, History, failover, row
 
+pytestmark = pytest.mark.long
+
 BROKEN = []
 """A function that spoils a history, what it begins with, and the kinds of anomalies that it must have then."""
 ALLOWED = []

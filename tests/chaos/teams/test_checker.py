@@ -8,6 +8,8 @@ from penstock.chaos.checker.verdict import Anomaly, Verdict
 from penstock.chaos.teams.checker import LATE_S, check
 from penstock.protocol.prefix_quotas import KEYS, QuotaUsage
 
+pytestmark = pytest.mark.long
+
 LIMIT = 2
 
 

@@ -13,7 +13,7 @@ from penstock.chaos.team_options import MIB, QUOTAS, TeamOptions
 from tests.chaos.test_scenarios import SEED, _proxies  # noqa: F401  a fixture
 
 SMALL_NODE = (sys.executable, "-P", str(Path(__file__).with_name("small_node.py")))
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 
 def perform(scenario, folder):
@@ -22,7 +22,6 @@ def perform(scenario, folder):
     return Run(RunOptions(scenario, SEED, folder, program=SMALL_NODE, say=print)).perform()
 
 
-@pytest.mark.long
 def test_a_careless_team_with_quotas_hurts_no_other(tmp_path):
     document = perform(SCENARIOS["quick-teams"], tmp_path)
     assert document["verdict"] == VALID, (tmp_path, document["reasons"], document["anomalies"])

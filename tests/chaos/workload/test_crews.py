@@ -16,6 +16,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.chaos.workload.running import done, running, until
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.nightly
+
 SHORT = Members(
     count=4,
     at_first=4,
@@ -36,7 +38,6 @@ OPTIONS = replace(
 )
 
 
-@pytest.mark.long
 async def test_a_group_reads_everything_whatever_befalls_its_members(cluster: DevCluster, tmp_path: Path) -> None:
     async with running(cluster, tmp_path, OPTIONS) as run:
         await until(lambda: run.workload.progress.read >= 1_500, run.workload)
@@ -80,7 +81,6 @@ def modes_that_prove_ownership(history: list[dict[str, Any]]) -> set[str]:
     return proved
 
 
-@pytest.mark.long
 async def test_in_the_end_slow_members_make_haste(cluster: DevCluster, tmp_path: Path) -> None:
     slow = replace(SHORT, group="slow", at_first=2, every_s=None, commits=("process",), paces_s=(1.0,))
     options = replace(OPTIONS, members=(slow,), prefix="slow-")
@@ -90,7 +90,6 @@ async def test_in_the_end_slow_members_make_haste(cluster: DevCluster, tmp_path:
     assert (drained["drained"], drained["unread"]) == (True, [])
 
 
-@pytest.mark.long
 async def test_where_the_cluster_is_not_whole_nothing_is_asked_of_the_group(
     cluster: DevCluster, tmp_path: Path
 ) -> None:

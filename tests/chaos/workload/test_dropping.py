@@ -11,6 +11,8 @@ from penstock.chaos.workload import EndWatchers, WorkloadOptions
 from penstock.client.local.cluster import DevCluster
 from tests.chaos.workload.running import PATIENCE_MS, check_incarnations, check_values, done, running
 
+pytestmark = pytest.mark.nightly
+
 WHOLE = dropping(WorkloadOptions(topics=(), senders=(), ends=EndWatchers(topics=(), every_s=0.3)).only("ends"))
 HASTY = replace(
     WHOLE,
@@ -40,7 +42,6 @@ def has_read_a_tombstone(history: list[Entry]) -> bool:
     return any(row[1] in tombstones for entry in history for read in entry.get("reads", ()) for row in read["records"])
 
 
-@pytest.mark.long
 async def test_records_go_and_nothing_else_is_missing(cluster: DevCluster, tmp_path: Path) -> None:
     async with running(cluster, tmp_path, HASTY) as run:
         await run.until_acked(3_000)

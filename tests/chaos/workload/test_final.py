@@ -14,6 +14,8 @@ from penstock.client import Admin, NewRecord, Producer, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 
 async def written(cluster: DevCluster, common: Common, topic: str, count: int) -> TopicPartition:
     """Write the values 0 to count - 1."""
@@ -26,7 +28,6 @@ async def written(cluster: DevCluster, common: Common, topic: str, count: int) -
     return partition
 
 
-@pytest.mark.long
 async def test_every_partition_is_read_in_both_isolations_to_the_end(cluster: DevCluster, tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     with Recorder(path) as recorder:
@@ -43,7 +44,6 @@ async def test_every_partition_is_read_in_both_isolations_to_the_end(cluster: De
     assert ends == {(0, 0), (1, 30)}  # the empty one too
 
 
-@pytest.mark.long
 async def test_an_end_below_what_is_acknowledged_is_taken_at_last(
     cluster: DevCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -69,7 +69,6 @@ async def test_where_nobody_answers_it_says_so(tmp_path: Path) -> None:
     assert not [entry for entry in entries(tmp_path / "history.jsonl") if entry["f"] == "end_of_log"]
 
 
-@pytest.mark.long
 async def test_what_is_not_there_is_named(cluster: DevCluster, tmp_path: Path) -> None:
     with Recorder(tmp_path / "history.jsonl") as recorder:
         common = Common(recorder, WorkloadOptions(), 1)

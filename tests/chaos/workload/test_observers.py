@@ -16,6 +16,8 @@ from tests.chaos.workload.running import check_rules, nodes_of, until
 from tests.chaos.workload.test_workload import LIVELY
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.nightly
+
 
 def test_the_hash_is_of_what_is_replicated() -> None:
     one = pb.ClusterMetadata(cluster_id="c", metadata_version=5, controller=1)
@@ -40,7 +42,6 @@ def test_the_same_is_not_noted_twice(tmp_path: Path) -> None:
     assert views == [(4, 5, 1), (4, 5, 2), (4, 6, None)]
 
 
-@pytest.mark.long
 async def test_every_node_shows_each_version_alike(cluster: DevCluster, tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     with Recorder(path) as recorder:
@@ -93,7 +94,6 @@ def _shown(recorder: Recorder, path: Path) -> set[int]:
     return {view["node"] for view in views if any(row[0] == "seen-2" for row in view["partitions"])}
 
 
-@pytest.mark.long
 async def test_clients_go_through_the_addresses_of_their_host(cluster: DevCluster, tmp_path: Path) -> None:
     """The bootstrap address leads nowhere but by the map: so every client uses it."""
     access = Access(REFUSING, {REFUSING: nodes_of(cluster)[1]})

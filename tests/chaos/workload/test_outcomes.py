@@ -15,6 +15,8 @@ from penstock.protocol.reasons import Outcome, Reason
 from tests.chaos.workload.running import until
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 NOBODY = Access(REFUSING)
 
 

@@ -13,6 +13,8 @@ from penstock.chaos.workload.process import Common
 from penstock.chaos.workload.program_senders import ProgramSender
 from tests.chaos.workload.running import until
 
+pytestmark = pytest.mark.long
+
 OUTCOMES = """
 import json, sys
 def tell(**line): print(json.dumps(line), flush=True)

@@ -15,12 +15,13 @@ from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.nightly
+
 
 def process_of(recorder: Recorder, address: str) -> Process:
     return Process(Common(recorder, WorkloadOptions(), 1), "c1", "read", 1, Access(address))
 
 
-@pytest.mark.long
 async def test_polls_tile_the_log_over_seeks_and_new_consumers(cluster: DevCluster, tmp_path: Path) -> None:
     partition = TopicPartition("tiles", 0)
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:

@@ -11,6 +11,8 @@ from penstock.chaos.workload import Senders, Transactors
 from penstock.client.local.cluster import DevCluster
 from tests.chaos.workload.running import PATIENCE_MS, check_incarnations, done, running
 
+pytestmark = pytest.mark.nightly
+
 LOAD = replace(
     TRANSACTIONS,
     senders=(Senders(count=1, rate=50.0, delivery_timeout_ms=PATIENCE_MS),),
@@ -25,7 +27,6 @@ def has_every_outcome(history: list[Entry]) -> bool:
     return {"ABORTED", "PRODUCER_FENCED"} <= errors and {"transaction", "group_commit"} <= done(history).keys()
 
 
-@pytest.mark.long
 async def test_they_are_whole_and_each_record_is_copied_once(cluster: DevCluster, tmp_path: Path) -> None:
     async with running(cluster, tmp_path, LOAD) as run:
         await run.until_acked(300)

@@ -24,6 +24,8 @@ from penstock.chaos.workload import (
 from penstock.client.local.cluster import DevCluster
 from tests.chaos.workload.running import PATIENCE_MS, PATIENCE_S, check_rules, done, running, until
 
+pytestmark = pytest.mark.nightly
+
 TOPICS = (TopicPlan(ORDERS, 4), TopicPlan(LEDGER, 2))
 SENDERS = Senders(count=2, rate=150, delivery_timeout_ms=5_000, request_timeout_ms=2_000)
 LIVELY = WorkloadOptions(
@@ -63,7 +65,6 @@ async def test_all_parts_together_in_health(
     assert verdict.valid, verdict
 
 
-@pytest.mark.long
 async def test_a_node_is_killed_under_load(start_cluster: Callable[[], DevCluster], tmp_path: Path) -> None:
     cluster = start_cluster()
     async with running(cluster, tmp_path, LIVELY, observed=True) as run:
@@ -78,7 +79,6 @@ async def test_a_node_is_killed_under_load(start_cluster: Callable[[], DevCluste
     assert verdict.valid, verdict
 
 
-@pytest.mark.long
 async def test_all_nodes_freeze_and_return(start_cluster: Callable[[], DevCluster], tmp_path: Path) -> None:
     """Outcomes come while nobody answers, what is too much is left out, and later all goes on."""
     cluster = start_cluster()
@@ -105,7 +105,6 @@ def senders_like(history: list[Entry], begin: str) -> set[str]:
     return {entry["process"] for entry in history if entry["f"] == "send" and entry["process"].startswith(begin)}
 
 
-@pytest.mark.long
 async def test_senders_of_every_kind(cluster: DevCluster, tmp_path: Path) -> None:
     one = Senders(count=1, rate=100)
     groups = (
@@ -133,7 +132,6 @@ async def test_senders_of_every_kind(cluster: DevCluster, tmp_path: Path) -> Non
     assert verdict.valid, verdict
 
 
-@pytest.mark.long
 async def test_appenders_race(cluster: DevCluster, tmp_path: Path) -> None:
     appenders = Appenders(count=3, rate=50, unconditional=0.0, timeout_s=PATIENCE_S)
     options = WorkloadOptions(topics=(TopicPlan(LEDGER, 1),), appenders=appenders, prefix="race-")
@@ -151,7 +149,6 @@ async def test_appenders_race(cluster: DevCluster, tmp_path: Path) -> None:
     assert run.verdict().valid
 
 
-@pytest.mark.long
 async def test_an_appender_alone_is_never_refused(cluster: DevCluster, tmp_path: Path) -> None:
     """It knows where the log ends by what it was told of its own appends."""
     appenders = Appenders(count=1, rate=50, unconditional=0.3, timeout_s=PATIENCE_S)
@@ -161,7 +158,6 @@ async def test_an_appender_alone_is_never_refused(cluster: DevCluster, tmp_path:
     assert run.workload.progress.refused == 0
 
 
-@pytest.mark.long
 async def test_topics_are_changed_grown_deleted_and_made_again(cluster: DevCluster, tmp_path: Path) -> None:
     changers = Changers(count=2, every_s=0.02, most_topics=1, most_fresh=2, timeout_ms=PATIENCE_MS)
     options = WorkloadOptions(topics=(), changers=changers, prefix="changes-")
@@ -186,7 +182,6 @@ def ends_told(history: list[Entry]) -> list[Entry]:
     return [entry for entry in history if entry["f"] == "end_offset" and entry["process"].startswith("c")]
 
 
-@pytest.mark.long
 async def test_ends_are_asked_for_one_by_one_or_together(cluster: DevCluster, tmp_path: Path) -> None:
     for one_by_one in (True, False):
         ends = EndWatchers(topics=(ORDERS, LEDGER), every_s=0.02, one_by_one=one_by_one)

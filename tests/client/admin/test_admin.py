@@ -27,6 +27,8 @@ from tests.client.conftest import HOUR_MS, with_clock
 from tests.client.reference_server import Cluster, PartitionLog
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 async def test_topics_from_creation_to_deletion(cluster: Cluster) -> None:
     async with Admin(cluster.bootstrap()) as admin:

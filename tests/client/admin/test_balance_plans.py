@@ -12,6 +12,8 @@ from penstock.client import TopicPartition
 from penstock.client.admin.move_plans import TOLERANCE, BrokerLoads, PartitionPlacement, balanced
 from penstock.protocol.topology import ClusterTopology
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 
 

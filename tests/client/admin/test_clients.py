@@ -2,10 +2,14 @@
 
 from dataclasses import replace
 
+import pytest
+
 from penstock.client import Admin, BrokerClients, ClientUsage
 from penstock.client.admin.clients import total_usage
 from penstock.protocol.reasons import Reason
 from tests.client.reference_server import Cluster
+
+pytestmark = pytest.mark.long
 
 APP = ClientUsage("alice", "app", "kafka", ("10.0.0.1",), 1, 100.0, 0.0, 2.0, 30.0, ("producer_byte_rate",))
 

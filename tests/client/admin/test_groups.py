@@ -30,6 +30,8 @@ from penstock.v1 import group_service_pb2 as pb
 from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
 
+pytestmark = pytest.mark.long
+
 ORDERS = [TopicPartition("orders", index) for index in range(3)]
 
 

@@ -7,6 +7,8 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from tests.client.reference_server import TopicApi
 
+pytestmark = pytest.mark.long
+
 FIELDS = {one.name: one.field for one in TOPIC_SETTINGS if one.feature_level > 1}
 
 

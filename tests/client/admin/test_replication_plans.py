@@ -11,6 +11,8 @@ from penstock.client.admin.move_plans import (
     without_node,
 )
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 
 

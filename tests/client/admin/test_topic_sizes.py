@@ -12,6 +12,8 @@ from penstock.client.admin import topic_sizes
 from tests.client.admin.test_admin import fill
 from tests.client.reference_server import Cluster
 
+pytestmark = pytest.mark.long
+
 
 def test_replicas_count_as_for_the_quota() -> None:
     def topic(name: str, *replicas: int, adding: tuple[int, ...] = (), isr: tuple[int, ...] = (1, 2, 3)):

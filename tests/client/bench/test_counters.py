@@ -2,10 +2,14 @@
 
 import json
 
+import pytest
+
 from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.bench.report import BenchmarkCounters
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
+
+pytestmark = pytest.mark.long
 
 FULL = make_error(Reason.STORE_FULL, "full", {})
 LOST = make_error(Reason.OUTCOME_UNKNOWN, "lost", {})

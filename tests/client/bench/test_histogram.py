@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from penstock.client.bench.histogram import LatencyHistogram
 
+pytestmark = pytest.mark.long
+
 DURATIONS = st.lists(st.integers(0, 10**9), min_size=1, max_size=200)
 
 

@@ -22,6 +22,8 @@ from penstock.client.bench.workload import (
 )
 from penstock.client.producer.partitioner import partition_of_key
 
+pytestmark = pytest.mark.long
+
 PLAN = BenchmarkPlan("t", partitions=3, record_bytes=100, phase=BenchmarkPhase(seconds=10))
 
 

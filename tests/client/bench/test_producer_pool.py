@@ -17,6 +17,8 @@ from penstock.v1 import topic_service_pb2 as topic_pb
 from tests.client.reference_server import Cluster
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 def plan(**changes: Any) -> BenchmarkPlan:
     return BenchmarkPlan(

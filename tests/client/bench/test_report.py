@@ -25,6 +25,8 @@ from penstock.client.cli.tools.bench import BenchmarkProgressPrinter, parts, wri
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 PLAN = BenchmarkPlan("t", 3, 100, BenchmarkPhase(records=1000), rate=500.0, options={"acks": "all", "linger_ms": 1})
 NS = 1_000_000_000
 

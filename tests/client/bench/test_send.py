@@ -17,6 +17,8 @@ from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 MS = 1_000_000
 SLEEP = asyncio.sleep
 RUN_ID = b"12345678"

@@ -17,6 +17,8 @@ from penstock.protocol.batch import NewRecord, build
 from tests.client.reference_server import Cluster, reference_cluster
 from tests.forks import program
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 120.0
 
 
@@ -129,6 +131,7 @@ async def test_dry_run_changes_nothing(penstock: Penstock) -> None:
     assert (await penstock("topic", "list", "--format", "json")).json == {"topics": []}
 
 
+@pytest.mark.first
 async def test_alter_and_add_partitions(penstock: Penstock) -> None:
     penstock.cluster.create("a")
     done = await penstock("topic", "alter", "a", "--config", "retention.ms=60000", "--format", "json")
@@ -165,6 +168,7 @@ async def test_nothing_is_done_where_another_cluster_answers(penstock: Penstock)
     assert (await penstock("topic", "describe", "here", "--cluster-id", here)).code == 0
 
 
+@pytest.mark.first
 async def test_cluster_and_brokers(penstock: Penstock) -> None:
     assert (await penstock("cluster", "health")).code in {0, 10}
     status = await penstock("cluster", "status", "--format", "json")
@@ -193,6 +197,7 @@ async def test_brokers_tell_how_full_their_stores_are_and_a_dash_where_they_do_n
     )
 
 
+@pytest.mark.first
 async def test_produce_and_consume_keep_keys_values_and_order(penstock: Penstock) -> None:
     penstock.cluster.create("orders", 3)
     lines = b"".join(b"k%d,value, %d\xff,\n" % (number % 5, number) for number in range(1000))

@@ -9,6 +9,8 @@ import typer
 from penstock.client import cli
 from penstock.client.cli.nouns import NOUNS, SUMMARIES
 
+pytestmark = pytest.mark.long
+
 
 def test_the_program_has_all_nouns() -> None:
     assert set(typer.main.get_command(cli.app).commands) == set(NOUNS)

@@ -8,6 +8,8 @@ from penstock.client.cli import run
 from penstock.client.cli.settings import Settings
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 COMMANDS = [
     ("topic", "list"),
     ("produce", "orders"),

@@ -18,6 +18,8 @@ from tests.client.certificates.made import certificates, server_credentials
 from tests.client.conftest import ServedCluster
 from tests.client.security.test_files import lock
 
+pytestmark = pytest.mark.long
+
 Output = pytest.CaptureFixture[str]
 
 

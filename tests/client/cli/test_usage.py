@@ -14,6 +14,8 @@ from penstock import __version__
 from penstock._build import with_commit
 from penstock.client.cli import main, run
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(autouse=True)
 def _nobody_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:

@@ -21,6 +21,8 @@ from penstock.protocol.payload import to_kafka
 from penstock.v1 import common_pb2, consumer_service_pb2
 from penstock.v1 import record_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 HERE = TopicPartition("orders", 3)
 BASE = 7
 contents = st.none() | st.binary(max_size=3)

@@ -2,12 +2,15 @@
 
 from collections import Counter, defaultdict
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.keys.sketches import LONGEST_KEY, SEVERAL, DistinctKeyEstimator, HeavyKeySketch, KeyCounter
 from penstock.client.records import Record
 from penstock.protocol.keys import partition_of
+
+pytestmark = pytest.mark.long
 
 KEYS = st.integers(0, 60).map(lambda number: b"%d" % (number * number // 60))
 PARTS = st.tuples(st.integers(0, 3), st.dictionaries(KEYS, st.tuples(st.integers(1, 50), st.integers(0, 500))))

@@ -18,6 +18,8 @@ from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_co
 from penstock.client.local.ports import free_ports, port_in_use
 from penstock.node.settings import config as node_configuration
 
+pytestmark = pytest.mark.long
+
 PROGRAM = (sys.executable, str(Path(__file__).parent / "fake_penstockd.py"))
 Make = Callable[[int], DevCluster]
 

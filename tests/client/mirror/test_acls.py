@@ -14,6 +14,8 @@ from penstock.client.mirror.kafka import inventory
 from penstock.node.guard.access.acl_filters import acl_of_message
 from penstock.node.guard.access.decisions import RequiredPermission, acls_for, allows
 
+pytestmark = pytest.mark.long
+
 TOPICS = ["a", "ab", "abc", "b", "x.a"]
 ACLS = st.builds(
     Acl,

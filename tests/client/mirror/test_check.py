@@ -13,6 +13,8 @@ from penstock.client.mirror.source import CompactedSourceBounds, SourceFault, So
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 from tests.client.mirror.logs import MemoryLog, record
 
+pytestmark = pytest.mark.long
+
 T = TopicPartition("t", 0)
 HEADERS = [(b"a", b"1"), (b"a", b"2"), (b"b", b"")]
 RECORDS = [record(offset, b"", b"", HEADERS) for offset in range(10)]

@@ -23,6 +23,8 @@ from penstock.client.mirror.users import MirrorScope, is_promoted, plan_followed
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from tests.client.mirror.test_acls import ACLS, MIRRORED, TOPICS, may
 
+pytestmark = pytest.mark.long
+
 PATTERNS = st.lists(st.sampled_from(["*", "a*", "ab", "ab*", "*c", "?b*", "x.*"]), max_size=2)
 SELECTIONS = st.builds(TopicSelection, PATTERNS, PATTERNS)
 OPERATIONS = ("read", "describe", "write")

@@ -10,6 +10,8 @@ from penstock.protocol.batch import NewRecord, build
 from tests.client import reference_server
 from tests.client.mirror.reading import MIB, after, answer, at, opened, values_of
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def assigned(monkeypatch):

@@ -13,6 +13,8 @@ from penstock.protocol.mirror_setting import PROMOTED_FROM
 from penstock.protocol.reasons import Reason
 from penstock.v1.quota_service_pb2 import ListPrefixQuotasResponse, PrefixQuota
 
+pytestmark = pytest.mark.long
+
 
 def listed(*quotas, is_partial=False):
     """Each is a prefix, its limit of groups, and perhaps its origin."""

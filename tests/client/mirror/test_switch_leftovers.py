@@ -8,6 +8,8 @@ from penstock.client.admin.access import Acl, TokenDescription
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.client.mirror.test_switch_verdict import NOW_MS, ORDERS, READ, SCRAM, compared, site, user
 
+pytestmark = pytest.mark.long
+
 FOLLOWING = replace(ORDERS, origin="a/1", follows_users=True)
 NOT_FOLLOWING = replace(FOLLOWING, follows_users=False)
 WITH_PASSWORD = user("app", passwords=SCRAM)

@@ -37,6 +37,8 @@ from penstock.raft.metadata.image import GroupPartition
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.node.coordinators.group import test_mirrors
 
+pytestmark = pytest.mark.long
+
 NOW_MS = 1_000
 ORDERS = MirrorScope({"orders": "orders"}, taken={"orders"})
 READ = Acl("User:app", "read", "topic", "orders")
@@ -124,7 +126,6 @@ def resources(scope):
     yield "cluster", CLUSTER_NAME, CLUSTER_NAME
 
 
-@pytest.mark.long
 @given(st.lists(ACLS, max_size=5), st.lists(ACLS, max_size=2), st.lists(ACLS, max_size=2), USERS, USERS, scopes())
 def test_a_right_is_lacked_just_if_the_nodes_would_say_so(both, only_there, only_here, there, here, scope):
     sites = site(there, *both, *only_there), site(here, *both, *only_here)

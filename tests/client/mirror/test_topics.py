@@ -23,6 +23,8 @@ from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.v1 import mirror_service_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 
 def source_topic(name, topic_id=b"1", **config):
     return SourceTopic(name, topic_id, 2, 3, config_message(config))

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from penstock.client.admin.access import Acl, Identity, UserDescription
 from penstock.client.mirror.topics import TopicAction, TopicPlan, TopicSelection
 from penstock.client.mirror.users import (
@@ -14,6 +16,8 @@ from penstock.client.mirror.users import (
 )
 from penstock.protocol.mirror_setting import WITH_USERS
 from tests.client.mirror.test_later_acls import EVERYTHING, SHOP, copy
+
+pytestmark = pytest.mark.long
 
 ORIGIN = "site-a/1"
 MIRROR = Identity("mirror", (), administrator=False, method="token", host="", access_control=True)

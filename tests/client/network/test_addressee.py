@@ -22,6 +22,8 @@ from tests.client.reference_server import Cluster
 from tests.simulation.kernel.contract_worlds import SimWorld
 from tests.simulation.kernel.rpc import SimChannel
 
+pytestmark = pytest.mark.long
+
 
 def test_the_methods_for_one_node_exist() -> None:
     assert set(RULES) >= FOR_ONE_NODE

@@ -11,6 +11,8 @@ from penstock.protocol.address import agreed_addresses, grpc_target
 from tests.client.reference_server import Cluster
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 
 def agreed(text: str, *, has_tls: bool) -> tuple[str, ...]:
     return agreed_addresses(parse_bootstrap(text), has_tls=has_tls, advice="Turn it on")

@@ -22,6 +22,8 @@ from tests.client.reference_server import Cluster, reference_cluster
 from tests.forks import program
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 NO_HOST = (
     "errors resolving broker-1:9092: [field:hostname lookup error:address lookup failed for broker-1:9092: "
     "Domain name not found]"

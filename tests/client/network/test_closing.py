@@ -11,6 +11,8 @@ from penstock.protocol.reasons import Reason
 from tests.client.reference_server import Cluster
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 def describe(admin: Admin) -> Coroutine[Any, Any, object]:
     return admin.describe_topic("orders")

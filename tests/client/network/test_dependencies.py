@@ -16,6 +16,8 @@ from penstock.client.clock import SystemClock
 from penstock.client.network.dependencies import ChannelOptions, ClientDependencies, dial
 from tests.client.reference_server import Cluster
 
+pytestmark = pytest.mark.long
+
 CLIENT = Path(__file__).parents[3] / "client"
 OF_THE_MACHINE = {
     "clock.py",

@@ -6,6 +6,8 @@ import pytest
 
 from penstock.client.network import forks, grpc_copy
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("setting", [None, "1"])
 def test_only_the_first_connection_of_a_copy_changes_the_environment(monkeypatch, setting) -> None:

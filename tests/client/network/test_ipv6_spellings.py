@@ -5,6 +5,8 @@ import pytest
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.connection import BrokerConnectionPool, parse_bootstrap
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("address", ["[::1:9092", "::1]:9092", "[[::1]]:9092", "[]:9092", "[::g]:9092", "a[::1]:9092"])
 def test_stray_brackets_are_refused_at_once(address):

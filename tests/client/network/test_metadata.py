@@ -14,6 +14,8 @@ from tests.client.reference_server import Cluster
 from tests.mutation import mutant_of
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_refresh_that_no_broker_answered_is_repeated_soon(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch

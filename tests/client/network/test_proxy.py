@@ -14,6 +14,8 @@ from penstock.client.network.connection_errors import EXCEPTIONS, VARIABLES, pro
 from penstock.client.network.dependencies import dial
 from tests.client.reference_server import Cluster
 
+pytestmark = pytest.mark.long
+
 BROKER = "broker.test:9092"
 """Nobody asks for this name: the proxy would resolve it."""
 

@@ -20,6 +20,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.client.reference_server import Cluster
 
+pytestmark = pytest.mark.long
+
 SOON_MS = REFUSED_TIMEOUT_MS + 500
 
 

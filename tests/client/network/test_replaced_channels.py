@@ -11,6 +11,8 @@ from penstock.client.network.connection import BrokerConnectionPool
 from tests.simulation.kernel.contract_worlds import SimWorld
 from tests.simulation.kernel.rpc import SimChannel
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(("address", "is_replaced"), [("s:7000", True), ("10.0.0.1:7000", False)])
 def test_few_channels_stay_open_and_calls_do_not_stand_still(address, is_replaced):

@@ -18,6 +18,8 @@ from penstock.client.producer.accumulator import (
 from penstock.protocol.batch import parse, read, serialized_head
 from penstock.v1 import record_pb2 as pb
 
+pytestmark = pytest.mark.quick
+
 
 class Time:
     def __init__(self) -> None:

@@ -25,6 +25,8 @@ from tests.client.conftest import ServedCluster, is_ours
 from tests.client.reference_server import Cluster
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_failure_that_nobody_got_is_raised(cluster: Cluster) -> None:
     cluster.create("orders")

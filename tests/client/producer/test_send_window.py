@@ -17,6 +17,8 @@ from penstock.v1 import producer_service_pb2 as pb
 from tests.client.conftest import SkippingClock
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 BUFFER_BYTES = 64 * MIB
 VALUE = bytes(64 * 1024)

@@ -275,7 +275,7 @@ class LossyPartition(RuleBasedStateMachine):
                 self.reports_are_true()
 
 
-TestLossyPartition = LossyPartition.TestCase
+TestLossyPartition = pytest.mark.long(LossyPartition.TestCase)
 TestLossyPartition.settings = settings(
     max_examples=100, stateful_step_count=60, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

@@ -16,6 +16,8 @@ from penstock.client import InvalidSchemaError, Schema
 from penstock.client.schemas.codec import EncodingError, SchemaText, head_of
 from tests.client.schemas.models import Address, Card, Cash, Color, Order
 
+pytestmark = pytest.mark.long
+
 TIMES = st.datetimes(timezones=st.just(UTC))
 LONGS = st.integers(-(1 << 63), (1 << 63) - 1)
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]))

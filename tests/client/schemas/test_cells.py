@@ -10,6 +10,8 @@ from penstock.client.schemas.codec import SchemaText, head_of
 from penstock.client.schemas.json_values import avro_decoder, json_encoder, plain
 from tests.client.tables.samples import proto_of, record_of, text_of
 
+pytestmark = pytest.mark.long
+
 
 def logical(kind: str, name: str) -> dict:
     return {"type": kind, "logicalType": name}

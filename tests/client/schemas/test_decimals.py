@@ -10,6 +10,8 @@ from penstock.client.schemas.codec import SchemaText, head_of
 from penstock.client.schemas.json_values import avro_decoder, plain
 from tests.client.tables.samples import fields_in, record_of, table_of, text_of
 
+pytestmark = pytest.mark.long
+
 PRICE = {"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}
 FIXED = PRICE | {"type": "fixed", "name": "Price", "size": 3}
 DIGITS = (123456).to_bytes(3)

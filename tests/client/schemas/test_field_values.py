@@ -13,6 +13,8 @@ from penstock.client.schemas.json_values import avro_decoder, plain
 from tests.client.schemas.test_cells import DATE, LOCAL, MILLIS, PRICE, TIME, UUID, logical
 from tests.client.tables.samples import proto_of, record_of, text_of
 
+pytestmark = pytest.mark.long
+
 NANOS = logical("long", "timestamp-nanos")
 PROTOBUF = {
     name: proto_of(f"""dependency: "google/protobuf/timestamp.proto"

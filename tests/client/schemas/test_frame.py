@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from penstock.client.schemas.codec import MAX_ID, NotFramedError, decode_path, encode_path, head_of, id_of
 
+pytestmark = pytest.mark.long
+
 
 @given(st.integers(0, MAX_ID), st.binary())
 def test_the_id_is_read_back(schema_id: int, rest: bytes) -> None:

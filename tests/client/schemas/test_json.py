@@ -15,6 +15,8 @@ from penstock.client.schemas.json_codec import JsonCodec
 from tests.client.schemas.models import Address, Order
 from tests.client.schemas.test_avro import ORDERS
 
+pytestmark = pytest.mark.long
+
 CODEC = Schema(Order, format="json").codec("json")
 PLAIN = {"type": "object", "properties": {"a": {"type": "integer"}}, "required": ["a"]}
 

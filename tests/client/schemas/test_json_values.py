@@ -9,6 +9,8 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorP
 from penstock.client.schemas.codec import SchemaText, head_of
 from penstock.client.schemas.json_values import avro_decoder, json_encoder, plain
 
+pytestmark = pytest.mark.long
+
 
 def record(name: str, **fields: object) -> dict:
     return {"type": "record", "name": name, "fields": [{"name": one, "type": kind} for one, kind in fields.items()]}

@@ -14,6 +14,8 @@ from penstock.client.schemas.avro import AvroCodec
 from penstock.client.schemas.avro_limits import MAX_EMPTY_ITEMS
 from penstock.client.schemas.codec import MAX_VALUE_DEPTH, EncodingError, SchemaText, head_of
 
+pytestmark = pytest.mark.long
+
 HEAD = head_of(1)
 TOO_DEEP = "nested more than 200 levels deep"
 

@@ -22,6 +22,8 @@ from penstock.node.schemas.protobuf import ProtobufFormat
 from penstock.node.schemas.protobuf.compiler import CONFLUENT
 from tests.node.schemas.avro import generated
 
+pytestmark = pytest.mark.long
+
 INTS = {"type": "array", "items": "int"}
 MOMENT = {"type": "long", "logicalType": "timestamp-millis"}
 SIMPLE = [

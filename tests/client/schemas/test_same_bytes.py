@@ -21,6 +21,8 @@ from penstock.client.schemas.codec import SchemaCodec, SchemaText, head_of, id_o
 from penstock.v1 import cluster_service_pb2, topic_service_pb2
 from tests.client.schemas.models import Address, Card, Cash, Color, Order
 
+pytestmark = pytest.mark.long
+
 CONTEXT = SerializationContext("orders", MessageField.VALUE)
 ORDER = Order(
     UUID(int=5),

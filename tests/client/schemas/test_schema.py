@@ -13,6 +13,8 @@ from penstock.client.schemas.schema import text_of
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from tests.client.schemas.models import Card
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     ("given", "format_"),

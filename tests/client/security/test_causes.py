@@ -18,6 +18,8 @@ from tests.certificates import Authority
 from tests.client.network.test_refused import hasty
 from tests.client.reference_server import reference_cluster
 
+pytestmark = pytest.mark.long
+
 OF_THE_LAST_ADDRESS = "failed to connect to all addresses; last error: UNKNOWN: ipv6:%5B::1%5D:1: Connection refused"
 
 

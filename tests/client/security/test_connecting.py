@@ -19,6 +19,8 @@ from tests.client.network.test_refused import SOON_MS, hasty
 from tests.client.reference_server import Cluster, reference_cluster
 from tests.client.test_docs import SECURED
 
+pytestmark = pytest.mark.long
+
 
 class Listener(grpc.aio.ServerInterceptor):
     """Notes who calls."""

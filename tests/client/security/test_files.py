@@ -27,6 +27,8 @@ from penstock.client.security.settings import CredentialSettings, settings_from
 from penstock.protocol.bearer import MAX_TOKEN
 from tests.client.certificates.made import DAYS, NOW, certificates
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:

@@ -4,8 +4,12 @@ import asyncio
 import socket
 import ssl
 
+import pytest
+
 from penstock.client.security import probe
 from tests.certificates import Authority
+
+pytestmark = pytest.mark.long
 
 
 async def test_it_leaves_before_a_broker_misses_its_certificate(tmp_path, monkeypatch):

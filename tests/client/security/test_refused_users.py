@@ -22,6 +22,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.client.reference_server import Cluster, fail, reference_cluster
 
+pytestmark = pytest.mark.long
+
 ERRORS = {Reason.UNAUTHENTICATED: UnauthenticatedError, Reason.ACCESS_DENIED: AccessDeniedError}
 
 

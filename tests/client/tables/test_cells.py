@@ -30,6 +30,8 @@ from tests.client.tables.samples import (
 )
 from tests.client.tables.test_rows import NOON, avro_rows, bad_rows, decimal_of, json_rows
 
+pytestmark = pytest.mark.long
+
 CARD, WIRE = record_of("Card", amount="long"), record_of("Wire", iban="string")
 WIDE = dict.fromkeys(map(str, range(json_values.MAX_INFERRED_FIELDS + 1)), 1)
 

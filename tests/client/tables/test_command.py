@@ -14,6 +14,8 @@ from penstock.client.cli import run
 from penstock.client.cli.records import consume_parquet
 from tests.client.tables.samples import send
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def consume(penstock_broker, penstock_topic, tmp_path, monkeypatch):

@@ -12,6 +12,8 @@ from penstock.client.tables.latest import latest_of
 from penstock.client.tables.options import TableConfig
 from tests.client.tables.samples import avro, proto, proto_of, record, record_of, text_of
 
+pytestmark = pytest.mark.long
+
 INT, LONG = record_of(id="int"), record_of(id="long")
 REGIONAL = record_of(id="long", region="string")
 REGIONAL["fields"][1]["default"] = "eu"

@@ -20,6 +20,8 @@ from tests.client.tables.samples import avro, builder, objects, record, record_o
 deltalake = pytest.importorskip("deltalake")
 from examples.lake.sink import DeltaSink  # noqa: E402 - it needs deltalake
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def at(penstock_broker):

@@ -31,6 +31,8 @@ from penstock.testing import LocalBroker
 from tests.client.tables.samples import send
 from tests.mutation import mutant_of
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def at(penstock_broker):

@@ -18,6 +18,8 @@ from penstock.client.tables.parquet import write_parquet
 from penstock.client.tables.rows import MAX_UNKNOWN_SCHEMAS, TableBuilder
 from tests.client.tables.samples import avro, builder, fields_in, proto, proto_of, record, record_of, table_of, text_of
 
+pytestmark = pytest.mark.long
+
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 PAIR = record_of(a="long", b="long")
 

@@ -13,6 +13,8 @@ from tests.client.tables import test_rows
 from tests.client.tables.samples import record
 from tests.mutation import mutant_of
 
+pytestmark = pytest.mark.long
+
 
 def test_a_range_has_its_start_and_not_its_end():
     records = [record(offset, b"", time_ms=time_ms) for offset, time_ms in enumerate([10, 9, 20, 19, 15])]

@@ -9,6 +9,8 @@ from penstock.client import CommitPoint, InvalidRequestError, OffsetOutOfRangeEr
 from penstock.client.tables.saved_offsets import ScannedTopic
 from penstock.protocol.lineage import NO_LINEAGE, LineageGap
 
+pytestmark = pytest.mark.long
+
 ORIGINAL = ScannedTopic("t", b"a" * 16, 3, NO_LINEAGE)
 PLAIN = dict.fromkeys(range(3), CommitPoint(7, 4))
 SAVED = ORIGINAL.saved(PLAIN)

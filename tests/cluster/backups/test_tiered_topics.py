@@ -223,6 +223,7 @@ async def test_rule_101_a_location_that_hangs_or_loses_an_object_is_reported_and
             await backup(cluster, "create", location)
 
 
+@pytest.mark.nightly
 async def test_health_tells_what_only_a_backup_can_find(tmp_path, location):
     with tiered_cluster(tmp_path / "nodes", location, tier_unsaved_ms=1_000) as cluster:
         async with Admin(cluster.bootstrap) as admin:
@@ -256,6 +257,7 @@ async def test_health_tells_what_only_a_backup_can_find(tmp_path, location):
             await reasons_become(admin, {"TIER_UNREADABLE"})
 
 
+@pytest.mark.nightly
 async def test_a_restore_goes_on_with_its_own_backup_while_the_service_prunes(tmp_path, location):
     with tiered_cluster(tmp_path / "nodes", location) as cluster:
         async with Admin(cluster.bootstrap) as admin:

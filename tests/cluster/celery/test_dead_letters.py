@@ -24,7 +24,7 @@ from tests.waiting import PATIENCE_S, wait_until
 
 MakeSite = Callable[..., Site]
 nightly = pytest.mark.nightly
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
 @pytest.fixture
@@ -100,7 +100,6 @@ def redis_port() -> int:
         return free.getsockname()[1]
 
 
-@pytest.mark.long
 def test_each_kind_of_dead_letter_fails_once_and_can_be_retried(site_with: MakeSite, admin: blocking.Admin) -> None:
     site = site_with(task_track_started=True)
     site.start("a", "b", options="--pool prefork --task-events")
@@ -128,7 +127,6 @@ def test_each_kind_of_dead_letter_fails_once_and_can_be_retried(site_with: MakeS
     assert [queue.name for queue in admin.list_queues() if site.prefix in queue.name] == [f"{site.prefix}.celery"]
 
 
-@pytest.mark.long
 def test_old_retried_and_finished_tasks_are_left_alone(site_with: MakeSite, admin: blocking.Admin) -> None:
     site = site_with()
     before_upgrade = send(site, "work", "old")

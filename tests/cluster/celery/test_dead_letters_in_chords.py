@@ -21,7 +21,7 @@ from tests.cluster.celery.test_dead_letters import (  # noqa: F401 - fixtures
 )
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(params=["redis", pytest.param("files", marks=pytest.mark.nightly)])
@@ -48,7 +48,6 @@ def results_of(site: Site, ids: list[str], state: str) -> list[Any]:
     return [site.app.backend.get_result(one) for one in ids]
 
 
-@pytest.mark.long
 def test_chords_fail_and_a_retry_completes_them(site: Site, admin: blocking.Admin) -> None:  # noqa: F811
     app = site.app
     part, body = app.tasks["part"].si, app.tasks["body"].s

@@ -11,6 +11,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.celery.sites import Site
 from tests.waiting import PATIENCE_S, wait_until
 
+pytestmark = pytest.mark.long
+
 MakeSite = Callable[..., Site]
 NAMES = [f"task-{number}" for number in range(3)]
 LEASE = {"broker_transport_options": {"lease_ms": 4_000}}

@@ -18,6 +18,8 @@ from tests.cluster.celery.sites import TRANSPORT, records, url_of
 from tests.refusing import REFUSING
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 nightly = pytest.mark.nightly
 
 

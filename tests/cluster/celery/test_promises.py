@@ -19,6 +19,8 @@ from tests.cluster.celery.messaging import Messaging, open_messaging
 from tests.cluster.celery.sites import LATE, Site, records
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 MakeSite = Callable[..., Site]
 nightly = pytest.mark.nightly
 HOUR_MS, DAY_MS = (timedelta(hours=hours) // timedelta(milliseconds=1) for hours in (1, 24))

@@ -19,6 +19,8 @@ from penstock.client.clock import SystemClock
 from tests.cluster.celery.sites import Site, records
 from tests.waiting import PATIENCE_S, wait_until
 
+pytestmark = pytest.mark.long
+
 MakeSite = Callable[..., Site]
 
 
@@ -59,7 +61,6 @@ def test_the_first_worker_runs_no_task_that_was_revoked_before(make_site: MakeSi
     assert site.count("start").total() == 4
 
 
-@pytest.mark.long
 def test_what_is_sent_right_after_a_revocation_runs(make_site: MakeSite) -> None:
     site = make_site()
     work, control = site.app.tasks["work"], site.app.control
@@ -76,7 +77,6 @@ def test_what_is_sent_right_after_a_revocation_runs(make_site: MakeSite) -> None
     assert site.count("start").total() == 3
 
 
-@pytest.mark.long
 def test_a_revoked_step_does_not_run_whatever_its_id(make_site: MakeSite) -> None:
     site = make_site()
     work = site.app.tasks["work"]
@@ -143,7 +143,6 @@ def test_a_worker_stores_what_a_sender_of_0_20_revokes(make_site: MakeSite, monk
     assert site.count("start") == {"usual": 1}
 
 
-@pytest.mark.long
 def test_an_old_task_waits_for_the_old_revocations(make_site: MakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(revocation_reader, "READ_S", PATIENCE_S)
     monkeypatch.setattr(revocation_reader, "LOOK_S", 0.1)
@@ -164,7 +163,6 @@ def test_an_old_task_waits_for_the_old_revocations(make_site: MakeSite, monkeypa
         wait_until(lambda: reader.revoked.has(Revocation(day_ago_ms, "celery.pidbox", [], ["newer"])))
 
 
-@pytest.mark.long
 def test_revocations_leave_a_team_its_quotas(make_site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     site = make_site()
     with blocking.Admin(site.cluster.bootstrap) as admin:
@@ -177,7 +175,6 @@ def test_revocations_leave_a_team_its_quotas(make_site: MakeSite, caplog: pytest
         assert admin.describe_topic(f"{site.prefix}.revocations").config.retention_bytes == 1 << 20
 
 
-@pytest.mark.long
 def test_a_deleted_topic_is_made_again(make_site: MakeSite) -> None:
     site = make_site()
     site.app.control.revoke("x")
@@ -187,7 +184,6 @@ def test_a_deleted_topic_is_made_again(make_site: MakeSite) -> None:
     assert [Revocation.decode(record.value).names for record in records(site.cluster, topic)] == [["y"]]
 
 
-@pytest.mark.long
 def test_a_command_in_another_serializer_is_stored(make_site: MakeSite) -> None:
     site = make_site(task_serializer="pickle")
     site.app.control.revoke("x")
@@ -195,7 +191,6 @@ def test_a_command_in_another_serializer_is_stored(make_site: MakeSite) -> None:
     assert [Revocation.decode(record.value).names for record in stored] == [["x"]]
 
 
-@pytest.mark.long
 def test_a_topic_that_refuses_writes_does_not_stop_the_command(
     make_site: MakeSite, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -18,6 +18,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.celery.sites import LATE, Site, open_site, records
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 STEPS = {"priority_steps": [0, 5]}
 ONCE = {"broker_connection_timeout": 1, "task_publish_retry": False}
 CASES: list[tuple[dict[str, Any], dict[str, Any], int]] = [
@@ -57,7 +59,6 @@ def note_failed_waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return waits
 
 
-@pytest.mark.long
 def test_a_call_makes_its_attempts_and_its_task_is_not_sent_afterwards(
     start_cluster: Callable[..., DevCluster], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

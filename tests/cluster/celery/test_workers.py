@@ -24,6 +24,8 @@ from tests.client.test_docs import examples
 from tests.cluster.celery.sites import LATE, Site
 from tests.waiting import PATIENCE_S, wait_until
 
+pytestmark = pytest.mark.long
+
 MakeSite = Callable[..., Site]
 nightly = pytest.mark.nightly
 
@@ -54,7 +56,6 @@ def test_a_pool_runs_tasks_retries_and_commands(make_site: MakeSite, pool: str, 
     assert "Traceback" not in site.log("a")
 
 
-@pytest.mark.long
 def test_a_new_worker_works_off_the_backlog_at_the_quota(make_site: MakeSite, node: DevCluster) -> None:
     site = make_site(result_backend="rpc://", **LATE)
     chained = site.app.tasks["work"].si("first") | site.app.tasks["work"].si("second")

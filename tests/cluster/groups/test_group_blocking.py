@@ -16,6 +16,8 @@ from tests.client.test_docs import IN_GROUPS
 from tests.cluster.groups.group_consuming import Heard, Knows, new_group, produce, topic
 from tests.names import new_name
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def boot(calm_cluster: DevCluster) -> str:

@@ -17,6 +17,8 @@ from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from tests.forks import program
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = 3
 EACH = 10
 """Records in each partition at first."""

@@ -10,6 +10,8 @@ from penstock.client.cli import run
 from tests.names import new_name
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 RECORDS = 41
 """The last record has the busy key."""
 

@@ -14,6 +14,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.groups.group_consuming import Heard, Knows, consume_until, new_group, read, topic
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def boot(calm_cluster: DevCluster) -> str:

@@ -19,6 +19,8 @@ from penstock.v1 import group_service_pb2 as pb
 from tests.cluster.groups.grouping import TIMEOUT_S, Member, Nodes, failure_of, persistently, reason_of, results_of
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 ZERO = bytes(16)
 
 

@@ -19,6 +19,8 @@ from penstock.client import Admin, Consumer, HandlerError, Producer, Retry, Stop
 from tests.cluster.queues.queueing import PATIENCE_S
 from tests.names import new_name
 
+pytestmark = pytest.mark.long
+
 RECORDS, ENDED_RUNS = 60, 4
 ENDS = (
     "stop",

@@ -16,6 +16,8 @@ from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = 6
 VALUE = 50_000
 VALUES = 20

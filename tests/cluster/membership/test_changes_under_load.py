@@ -16,6 +16,8 @@ from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.nightly
+
 TOPIC = "load"
 Change = Callable[[Admin], Awaitable[object]]
 
@@ -45,7 +47,6 @@ async def read(consumer: Consumer, seen: dict[TopicPartition, int]) -> None:
             seen[partition] = record.offset + 1
 
 
-@pytest.mark.long
 async def test_no_client_notices_a_change_in_which_the_controller_fails(
     start_cluster: Callable[..., DevCluster],
 ) -> None:

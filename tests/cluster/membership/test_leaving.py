@@ -21,6 +21,8 @@ from tests.cluster.reading import POLL_S, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:

@@ -12,6 +12,8 @@ from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S, create_topic, healthy
 
+pytestmark = pytest.mark.nightly
+
 
 def test_a_cluster_whose_nodes_have_moved_serves_its_records(start_cluster: Callable[..., DevCluster]) -> None:
     cluster = start_cluster(**CALM)
@@ -37,7 +39,6 @@ def test_a_cluster_whose_nodes_have_moved_serves_its_records(start_cluster: Call
     assert values == [b"before", b"after"]
 
 
-@pytest.mark.long
 async def test_a_node_without_a_vote_runs_on_while_all_voters_move(start_cluster: Callable[..., DevCluster]) -> None:
     cluster = start_cluster(nodes=4)
     voters = [node.node_id for node in cluster.plan.voters]

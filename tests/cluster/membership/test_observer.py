@@ -3,12 +3,16 @@
 import asyncio
 from collections.abc import Callable
 
+import pytest
+
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import controller_of, healthy, leaders_of, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
+
+pytestmark = pytest.mark.nightly
 
 OBSERVER = 4
 REPLICAS = [[4, 1, 2], [4, 2, 3], [4, 3, 1], [1, 4, 2], [2, 3, 4], [3, 1, 2]]

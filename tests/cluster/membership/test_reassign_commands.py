@@ -15,6 +15,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S, healthy, read_all
 from tests.cluster.writing import Writer, check
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:

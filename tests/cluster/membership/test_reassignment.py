@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 import grpc
+import pytest
 
 from penstock.client import Admin, PartitionDescription, Producer, TopicPartition
 from penstock.client.local.cluster import DevCluster
@@ -15,6 +16,8 @@ from tests.cluster.peer_port import addressee_in, peer_channel
 from tests.cluster.reading import POLL_S, controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
+
+pytestmark = pytest.mark.long
 
 
 async def reassign(cluster: DevCluster, admin: Admin, topic: str, replicas: list[int]) -> None:

@@ -11,13 +11,14 @@ from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy
 
+pytestmark = pytest.mark.long
+
 
 def voters(penstock: Commands) -> set[int]:
     """Who votes, as the cluster says."""
     return {one["node_id"] for one in penstock("cluster", "voters")["voters"]}
 
 
-@pytest.mark.long
 def test_the_controller_leaves_the_voters_for_another_node_and_may_fail_then(
     start_cluster: Callable[..., DevCluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -41,7 +42,6 @@ def test_the_controller_leaves_the_voters_for_another_node_and_may_fail_then(
     penstock("topic", "create", "after", "--replication-factor", "1")
 
 
-@pytest.mark.long
 async def test_a_node_is_added_and_gets_a_share(
     start_cluster: Callable[..., DevCluster], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -15,6 +15,8 @@ from penstock.v1.group_service_pb2_grpc import GroupServiceStub
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
 NOTHING = dict.fromkeys(("stored_bytes", "partitions", "groups", "queues", "open_jobs"), 0)
 

@@ -41,6 +41,8 @@ from tests.cluster.compacted import AT_REST, KEYS, CompactedTopic
 from tests.cluster.conftest import CALM
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def clusters(start_cluster):

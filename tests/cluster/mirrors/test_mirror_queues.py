@@ -17,6 +17,8 @@ from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, RawQueue, seconds
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
 HOUR = seconds(3600)
 

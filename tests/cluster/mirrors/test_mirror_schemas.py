@@ -22,6 +22,8 @@ from tests.client.mirror.schemas.registries import Registry, fixed
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 ORDER = '{"type": "record", "name": "Order", "fields": [{"name": "id", "type": "long"}]}'
 PROTO = 'syntax = "proto3";\nmessage Item { string name = 1; }'
 VALUE = SerializationContext("orders", MessageField.VALUE)

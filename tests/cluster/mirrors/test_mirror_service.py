@@ -19,6 +19,8 @@ from tests.cluster.groups.grouping import TIMEOUT_S, Member, Nodes, failure_of, 
 from tests.cluster.mirrors.mirror_calls import Mirrored, reason, stored
 from tests.cluster.reading import controller_of, healthy, read_all
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:

@@ -25,6 +25,8 @@ from tests.cluster.queues.test_queue_monitoring import exported, until
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 DELETE_HORIZON = 0x40
 HORIZON_MS = TIME_MS + 10**12
 

@@ -19,6 +19,8 @@ from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 TIERED = {"remote_storage": True, "local_retention_bytes": 1}
 SMALL_STORE = {"store_bytes": 48 << 20, "store_journal_bytes": 1 << 20}
 RECORDS, RECORD_BYTES = 320, 250_000
@@ -129,7 +131,7 @@ async def first_site(folder, records=RECORDS):
         yield first
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_a_small_second_site_follows_a_larger_topic_and_has_every_record_after_its_promotion(tmp_path):
     async with first_site(tmp_path / "first") as first:
         with site(tmp_path / "second", **SMALL_STORE) as second:
@@ -218,7 +220,7 @@ async def test_the_way_back_keeps_the_old_tier_under_another_name(tmp_path):
             assert await first.intact_offsets("events-old") == list(range(13))
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_each_size_of_a_topic_counts_a_record_once_wherever_it_is(tmp_path):
     async with first_site(tmp_path, 20) as first:
         await first.run("topic", "alter", "events", "--config", f"local_retention_bytes={20 * RECORD_BYTES}")
@@ -267,7 +269,7 @@ async def test_a_copy_keeps_the_tier_that_its_operator_or_its_source_has_given_i
                     assert await second.intact_offsets(topic) == [0, 1, 2]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_a_topic_that_is_larger_than_the_store_is_restored_from_a_second_location(tmp_path):
     async with first_site(tmp_path / "first") as first:
         await first.run("backup", "create", tmp_path / "second copy")

@@ -16,10 +16,11 @@ from tests.cluster.writing import Writer, check
 from tests.nghttp2 import needs_nghttp2
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 SAID = {1: "on the event loop, with nghttp2 1.", 2: "as grpc_library says", 3: "for lack of nghttp2: Penstock runs"}
 
 
-@pytest.mark.long
 @needs_nghttp2
 async def test_by_default_by_the_setting_and_for_lack_of_the_library(tmp_path):
     plan = make_plan(free_ports(6), limits=CALM)

@@ -18,6 +18,8 @@ from tests.cluster.groups.test_group_commands import Program
 from tests.cluster.topics.test_subscribe import Node
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 try:
     socket.create_server(("::1", 0), family=socket.AF_INET6).close()
 except OSError:

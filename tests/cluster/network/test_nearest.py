@@ -19,6 +19,8 @@ from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 VALUES = [b"%d" % number for number in range(20)]
 
 

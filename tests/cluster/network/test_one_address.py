@@ -25,6 +25,8 @@ from tests.nodes import formatted, running
 from tests.refusing import REFUSING
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 60.0
 VALUES = [b"0", b"1", b"2"]
 """One for each partition, and each node leads one."""

@@ -22,6 +22,8 @@ from tests.cluster.reading import create_topic, healthy
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 
 def named_production(home: Path, ports: list[int]) -> DevCluster:
     return formatted(home, replace(make_plan(ports, limits=CALM), cluster_id="production"))
@@ -64,7 +66,7 @@ async def test_a_controller_obeys_only_calls_that_are_for_it(single: DevCluster)
         assert not await admin.list_topics()
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_a_node_of_a_lost_cluster_does_not_get_into_the_one_that_was_made_anew(tmp_path: Path) -> None:
     ports = free_ports(6)
     lost, anew = named_production(tmp_path / "lost", ports), named_production(tmp_path / "anew", ports)

@@ -18,6 +18,8 @@ from tests.cluster.reading import create_topic, read_all
 from tests.cluster.writing import Writer, check
 from tests.nodes import running
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 60
 
 
@@ -54,7 +56,7 @@ def fetch(url: str, context: ssl.SSLContext) -> bytes:
         return answer.read()
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.own_cluster
 async def test_certificates_are_renewed_and_a_node_is_killed_under_load(secured: Secured) -> None:
     cluster, credentials = secured.cluster, secured.credentials

@@ -13,10 +13,11 @@ from tests.cluster.reading import create_topic, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.nodes import running
 
+pytestmark = pytest.mark.nightly
+
 STOP_S = 90.0
 
 
-@pytest.mark.long
 async def test_a_running_cluster_changes_over(tmp_path: Path) -> None:
     secured = Secured(tmp_path, shutdown_grace_ms=60_000, **CALM)
     secured.settings = dict.fromkeys(NODES, "")

@@ -24,6 +24,8 @@ from tests.cluster.reading import create_topic
 from tests.nodes import formatted, running
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 WAIT_MS = 60_000
 GONE_AFTER_S = "penstock.client.network.addressee.GONE_AFTER_S"
 
@@ -103,7 +105,7 @@ async def values(consumer: Consumer, count: int) -> list[bytes | None]:
     return found
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(900_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [1, 900_000])
 async def test_a_producer_leaves_the_nodes_that_have_swapped_addresses(calm_cluster: DevCluster, size: int) -> None:
     topic = f"written-{size}"
     async with Admin(calm_cluster.bootstrap) as admin, names_of(calm_cluster) as names:
@@ -120,7 +122,6 @@ async def test_a_producer_leaves_the_nodes_that_have_swapped_addresses(calm_clus
             assert offsets == [1, 1, 1]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_stranger", [False, True], ids=["swapped", "stranger"])
 async def test_a_member_of_a_group_reads_on(calm_cluster: DevCluster, namesake: DevCluster, is_stranger: bool) -> None:
     topic, bootstrap = f"read-{is_stranger}", calm_cluster.bootstrap
@@ -158,7 +159,6 @@ async def test_no_node_answers_about_itself_in_the_place_of_another(calm_cluster
         assert "this is node 1, but the call is for node 2" in str((await admin.broker_usage())[1].address_error)
 
 
-@pytest.mark.long
 async def test_an_admin_finds_its_cluster_when_another_has_its_only_bootstrap_address(
     calm_cluster: DevCluster, namesake: DevCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,7 +176,6 @@ async def test_an_admin_finds_its_cluster_when_another_has_its_only_bootstrap_ad
         assert [topic.name for topic in await other.list_topics()] == ["bills"]
 
 
-@pytest.mark.long
 async def test_a_client_of_a_cluster_without_a_uuid_is_a_stranger_to_one_founded_with_it(tmp_path: Path) -> None:
     plan = replace(make_plan(free_ports(2), limits=CALM), cluster_id="reference")
     with running(formatted(tmp_path, plan)) as founded:
@@ -193,7 +192,6 @@ async def test_a_client_of_a_cluster_without_a_uuid_is_a_stranger_to_one_founded
                 assert [topic.name for topic in await listing] == ["older"]
 
 
-@pytest.mark.long
 async def test_a_send_without_acks_waits_for_a_node_that_takes_it(
     calm_cluster: DevCluster, namesake: DevCluster
 ) -> None:
@@ -229,7 +227,6 @@ class After:
     text: str
 
 
-@pytest.mark.long
 async def test_clients_outlive_their_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -21,6 +21,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.operations.test_metrics import exported, values
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 LIMITS = CALM | {"transactions_topic_partitions": 1, "transactional_ids": 10, "kafka_connections": 5}
 
 

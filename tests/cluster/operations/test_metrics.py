@@ -16,6 +16,8 @@ from tests.docs.repository import ROOT
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:

@@ -3,6 +3,8 @@
 import asyncio
 from functools import partial
 
+import pytest
+
 from penstock.client import Admin, Producer
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
@@ -15,6 +17,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.groups.grouping import Member, Nodes
 from tests.cluster.queues.test_queue_monitoring import said, until
 from tests.nodes import formatted
+
+pytestmark = pytest.mark.long
 
 
 async def test_groups_subscribers_and_transactions_are_named_while_they_stand_still(tmp_path, monkeypatch):

@@ -18,6 +18,8 @@ from penstock.client import blocking
 from penstock.testing import LocalBroker
 from tests.waiting import PATIENCE_S, wait_until
 
+pytestmark = pytest.mark.long
+
 SETTINGS = """
 import os
 import django

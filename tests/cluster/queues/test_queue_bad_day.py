@@ -17,6 +17,8 @@ from penstock.client import Admin, Consumer, Producer
 from penstock.testing import LocalBroker
 from tests.client.test_docs import examples
 
+pytestmark = pytest.mark.nightly
+
 SPEED = 1 if os.environ.get("PENSTOCK_REAL_TIME") else 10
 JOBS = 10_000
 BAD = {"raises": 10, "exits": 2, "hangs": 2, "crashes": 3}
@@ -88,7 +90,6 @@ class Supervisor:
             self.process.send_signal(signal.SIGTERM)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(3000 // SPEED + 120)
 async def test_a_bad_day(tmp_path):
     kinds = [*Counter(BAD).elements(), *["slow"] * SLOW]

@@ -13,6 +13,8 @@ from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, process_until, told, worker
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 class Threads:
     """A plain handler whose jobs named "hangs" run until `go_on` is set."""

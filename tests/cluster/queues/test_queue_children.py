@@ -13,6 +13,8 @@ from tests.client.test_docs import examples
 from tests.client.test_log_handlers import PROJECT
 from tests.cluster.queues.queueing import raw_queue
 
+pytestmark = pytest.mark.long
+
 CHILDREN = ["pool [1, 2]", "executor 3", "resting -15", "computing -15", "starting -15", "own handler 7"]
 HANDLERS = {"asyncio": "add_signal_handler(signal.SIGTERM, consumer.stop)", "blocking": "lambda *_: consumer.stop()"}
 

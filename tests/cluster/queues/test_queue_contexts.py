@@ -16,6 +16,8 @@ from tests.cluster.queues.queueing import raw_queue
 from tests.cluster.queues.test_queue_workers import numbers, process_until, worker
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 async def observed(queue, *arguments, manual=""):
     """Run a program of `observed_program`, with the example of the manual that has this text."""

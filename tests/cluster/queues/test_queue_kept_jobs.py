@@ -20,6 +20,8 @@ from tests.nodes import formatted, running
 from tests.released.released_code import unpack_code
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
@@ -147,7 +149,6 @@ async def test_a_kept_job_becomes_a_dead_letter_once_there_is_a_topic_for_it(nod
         assert (await queue.letters(1))[0].value == b"job"
 
 
-@pytest.mark.long
 async def test_a_node_of_0_12_loses_no_job_either_and_lets_no_worker_spin(tmp_path, monkeypatch):
     command = ("env", f"PYTHONPATH={unpack_code(tmp_path / 'released', 'ab8de40')}", *PENSTOCKD)
     with running(DevCluster.create(tmp_path / "node", make_plan(free_ports(2), limits=CALM), command)) as old:

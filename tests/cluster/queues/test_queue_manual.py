@@ -15,6 +15,8 @@ from penstock.testing import LocalBroker
 from tests.client.test_docs import DOCS, examples
 from tests.cluster.queues.queueing import PATIENCE_S
 
+pytestmark = pytest.mark.long
+
 EXAMPLES = examples("queues.md")
 SENDS, DELAYS = (example for example in EXAMPLES if "Producer(" in example)
 WORKERS = [example for example in EXAMPLES if "Producer(" not in example]

@@ -25,6 +25,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, OK, PATIENCE_S, raw_queue, seconds
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 OPEN_JOBS = 50
 STEADY = CALM | {"session_timeout_ms": 10_000}
 """A condition of a queue is reported only when it has outlasted a session, so that cannot be as long as in CALM."""
@@ -145,7 +147,7 @@ async def test_a_coordinator_that_fails_is_reported(tmp_path, monkeypatch):
         await asyncio.gather(node, return_exceptions=True)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.own_cluster
 async def test_what_holds_queues_up_is_reported_until_it_is_mended(cluster):
     """A queue that only has new leaders meanwhile is not reported."""
@@ -178,7 +180,7 @@ async def test_what_holds_queues_up_is_reported_until_it_is_mended(cluster):
         assert f"queue {well.name!r}" not in logs
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_a_queue_that_cannot_write_its_state_is_a_problem(start_cluster):
     """Two of its three replicas end, of which only one is a voter."""
     cluster = start_cluster(4, **STEADY)
@@ -203,7 +205,7 @@ async def test_a_queue_that_cannot_write_its_state_is_a_problem(start_cluster):
         await until(partial(said, admin, queue=queue.name), lambda found: not found)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_a_write_that_loses_its_replicas_on_the_way_is_refused_like_a_later_one(start_cluster):
     """So it is for a busy queue. Its leases are shorter than the time without replicas."""
     cluster = start_cluster(4, **STEADY)

@@ -11,6 +11,8 @@ from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, poll_exactly, process_until, told, worker
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 LONG_LEASE_MS = 10 * 1000 * PATIENCE_S
 
 
@@ -97,7 +99,6 @@ async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(cal
         await queue.until(done=3)
 
 
-@pytest.mark.long
 async def test_a_polled_job_keeps_its_lease(calm_cluster):
     """The extension has half of the lease, which must outlast a stall of this process or of any node."""
     async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=12_000, auto_extend_ms=600_000) as consumer:
@@ -109,7 +110,6 @@ async def test_a_polled_job_keeps_its_lease(calm_cluster):
         await consumer.commit()
 
 
-@pytest.mark.long
 async def test_errors_name_the_lost_jobs(calm_cluster, caplog):
     async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=2000, auto_extend_ms=1) as consumer:
         await queue.send(*numbers(2))

@@ -8,8 +8,9 @@ from benchmarks.consumers.urgent_jobs import count_passing
 from penstock.client import Admin, Producer
 from tests.cluster.queues.queueing import raw_queue, seconds
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_urgent_jobs_pass_a_backlog_and_keep_their_priority_at_a_new_coordinator(start_cluster):
     cluster = start_cluster()
     # Without priorities, 1,800 jobs pass the burst. A busy machine may delay a read beyond the hold.

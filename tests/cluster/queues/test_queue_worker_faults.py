@@ -11,6 +11,8 @@ from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, process_until, worker
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_coordinator_that_cannot_be_reached_is_called_through_another_node(cluster):
     async with raw_queue(cluster, letters=False) as queue:

@@ -34,6 +34,8 @@ from penstock.client import (
 )
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 
+pytestmark = pytest.mark.long
+
 
 def numbers(count):
     return [b"%d" % number for number in range(count)]

@@ -24,6 +24,8 @@ from tests.cluster.queues.queueing import (
     seconds,
 )
 
+pytestmark = pytest.mark.long
+
 
 def values(jobs):
     return [job.value for job in jobs]

@@ -16,6 +16,8 @@ from tests.cluster.queues.queueing import DONE, OK, PATIENCE_S, raw_queue, secon
 from tests.cluster.queues.test_queue_workers import numbers, poll_exactly, worker
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster(calm_cluster):

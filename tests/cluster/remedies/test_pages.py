@@ -9,6 +9,8 @@ from tests.cluster.remedies.operating import FOLLOWED
 from tests.cluster.remedies.pages import cut, passage, passages
 from tests.docs.repository import ROOT
 
+pytestmark = pytest.mark.long
+
 LAST_RESORT = "cluster/membership/test_last_resort.py::test_one_voter_and_an_observer_become_a_whole_cluster_again"
 RUN_ELSEWHERE = {"On each other survivor": LAST_RESORT, "A survivor whose journal": LAST_RESORT}
 """Passages whose commands another test runs on real nodes."""

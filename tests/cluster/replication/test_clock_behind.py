@@ -15,6 +15,8 @@ from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 SLACK_MS = 600_000
 NODE = """
 import os, sys, time

@@ -12,6 +12,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.reading import create_topic, healthy, leaders_of, read_all
 from tests.forks import program
 
+pytestmark = pytest.mark.long
+
 
 def format_to_join(cluster: DevCluster, node_id: int) -> None:
     """What an operator does after a disk was lost."""

@@ -18,6 +18,8 @@ from tests.cluster.writing import Writer, check
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 MACHINES = dict(enumerate("abcabc", 1))
 
 
@@ -55,7 +57,6 @@ async def lose_the_controllers_machine(cluster: local.DevCluster) -> str:
     return lost
 
 
-@pytest.mark.long
 def test_acknowledged_records_survive_a_machine(cluster: local.DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
     penstock = Commands(cluster, capsys)
     penstock("topic", "create", "orders", "--partitions", "12")

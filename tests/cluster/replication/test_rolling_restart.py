@@ -12,6 +12,8 @@ from tests.cluster.reading import healthy, leaders_of, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = 9
 STOP_S = 90.0
 
@@ -36,7 +38,6 @@ async def left(admin: Admin, node_id: int) -> None:
     await poll_until(has_left)
 
 
-@pytest.mark.long
 @pytest.mark.own_cluster
 async def test_a_rolling_restart_loses_nothing_and_leaders_move_before_their_node_stops(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:

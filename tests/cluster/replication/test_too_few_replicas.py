@@ -12,6 +12,8 @@ from penstock.protocol.reasons import Reason
 from tests.cluster.reading import controller_of, healthy, read_all
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 
 async def follower_of(admin: Admin, topic: str) -> int:
     controller = await controller_of(admin)

@@ -15,6 +15,8 @@ from tests.cluster.writing import Writer, check
 from tests.forks import program
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 VALUE = b"v" * 100_000
 VALUES = 100

@@ -18,6 +18,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.nightly
+
 TOPIC = "compacted"
 PARTITION = TopicPartition(TOPIC, 0)
 KEYS = 20
@@ -176,7 +178,6 @@ def records_of(payload: bytes) -> list[tuple[int, bytes, bytes | None]]:
     ]
 
 
-@pytest.mark.long
 @pytest.mark.timeout(540)
 async def test_each_replica_keeps_the_latest_of_each_key_and_readers_never_see_less(
     start_cluster: Callable[..., DevCluster],

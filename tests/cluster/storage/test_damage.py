@@ -23,6 +23,8 @@ from tests.forks import program
 from tests.storage.support import settle
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 RECORDS = 20
 
 

@@ -25,6 +25,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic, healthy, leaders_of, read_all
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:
@@ -181,6 +183,7 @@ async def test_append_time_is_what_consumers_and_lookups_see(cluster: DevCluster
             assert (found.offset, found.timestamp_ms) == expected, stamp
 
 
+@pytest.mark.first
 async def test_retention_changes_on_a_live_topic_and_followers_follow(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
         await create_topic(admin, "kept", 1)

@@ -18,14 +18,16 @@ from tests.cluster.writing import Writer, check
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
-pytestmark = pytest.mark.own_cluster
+pytestmark = [pytest.mark.long, pytest.mark.own_cluster]
 
 NODES = (1, 2, 3)
 DISK_BYTES = 64 * 1024 * 1024
 TOPIC, FILLER_TOPIC = "orders", "filler"
 
 
-@pytest.fixture(scope="module", params=[DiskKind.TMPFS, DiskKind.EXT4], ids=str)
+@pytest.fixture(
+    scope="module", params=[pytest.param(DiskKind.TMPFS, marks=pytest.mark.nightly), DiskKind.EXT4], ids=str
+)
 def disks(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Disks]:
     folder = tmp_path_factory.mktemp("full-disks")
     if reason := missing(request.param, folder):

@@ -5,12 +5,16 @@ import os
 import random
 import re
 
+import pytest
+
 from penstock.client import Admin, NewRecord, Producer, TopicPartition
 from penstock.node.settings.config import load
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy
 from tests.cluster.storage.test_compact_store import penstock
 from tests.waiting import poll_until
+
+pytestmark = pytest.mark.long
 
 RECORDS = 60
 BODY = random.Random(1).randbytes(500_000)

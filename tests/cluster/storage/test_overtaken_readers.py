@@ -19,6 +19,8 @@ from tests.cluster.compacted import BUSY_KEYS, KEYS, CompactedTopic
 from tests.cluster.conftest import CALM
 from tests.names import new_name
 
+pytestmark = pytest.mark.long
+
 END = len(KEYS)
 OPTIONS = {"request_timeout_ms": 60_000, "address_map": None, "isolation": "read_uncommitted"}
 AS_BYTES = {"key_format": "bytes", "value_format": "bytes"}
@@ -73,7 +75,6 @@ async def test_rule_110_consume_reads_on_but_not_past_a_named_end(
     assert await printed_keys(bootstrap, topic, until, exit_at_end=exit_at_end) == expected
 
 
-@pytest.mark.long
 async def test_an_end_stays_if_nothing_is_compacted(bootstrap, topic, monkeypatch):
     before_consumers_open(monkeypatch, lambda: topic.write(BUSY_KEYS))
     assert await printed_keys(bootstrap, topic) == KEYS
@@ -181,7 +182,6 @@ def before_first_scan(monkeypatch, before):
 
 
 @pytest.mark.parametrize(("until", "expected"), [("latest", (KEYS, END + 3)), (END, (KEYS[:7], END))])
-@pytest.mark.long
 async def test_rule_110_a_table_has_each_key_or_warns(bootstrap, topic, monkeypatch, caplog, until, expected):
     before_first_scan(monkeypatch, topic.overtake)
     (piece,) = await asyncio.to_thread(list, read_pieces(bootstrap, topic.name, latest=True, until=until, **AS_BYTES))
@@ -190,7 +190,6 @@ async def test_rule_110_a_table_has_each_key_or_warns(bootstrap, topic, monkeypa
 
 
 @pytest.mark.parametrize("is_reached", [False, pytest.param(True, marks=pytest.mark.nightly)])
-@pytest.mark.long
 async def test_rule_110_a_table_reads_on_up_to_a_time(bootstrap, topic, monkeypatch, caplog, is_reached):
     until = datetime.now(UTC) + timedelta(minutes=30)
 

@@ -30,6 +30,8 @@ from penstock.v1 import (
 from tests.names import new_name
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 T = TypeVar("T")
 ALL = common_pb2.ACKS_ALL
 TIMEOUT_S = 60

@@ -33,6 +33,8 @@ from penstock.client.local.cluster import DevCluster
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from tests.forks import program
 
+pytestmark = pytest.mark.first
+
 WAIT_S = 60.0
 
 

@@ -10,6 +10,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.commands import Commands
 from tests.cluster.reading import POLL_S, healthy
 
+pytestmark = pytest.mark.long
+
 DOWN = 2
 
 

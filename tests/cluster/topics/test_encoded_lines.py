@@ -10,6 +10,8 @@ from penstock.client import blocking
 from penstock.client.cli import run
 from penstock.client.schemas.codec import head_of
 
+pytestmark = pytest.mark.long
+
 CARD = {"type": "record", "name": "Card", "fields": [{"name": "pin", "type": "bytes"}]}
 FIELDS = {
     "id": "long",

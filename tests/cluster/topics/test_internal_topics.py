@@ -15,6 +15,8 @@ from penstock.v1 import producer_service_pb2, producer_service_pb2_grpc
 from tests.cluster.peer_port import addressee_in, peer_channel
 from tests.cluster.reading import read_all
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 60
 
 

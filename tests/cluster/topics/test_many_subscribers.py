@@ -19,7 +19,7 @@ from tests.cluster.conftest import CALM
 from tests.nghttp2 import needs_nghttp2
 from tests.nodes import formatted, running
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 PER_CONNECTION = 200
 STALL_S = 120
 """The longest time in which no subscriber gets on."""

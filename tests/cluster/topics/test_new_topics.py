@@ -3,6 +3,7 @@
 import time
 
 import grpc
+import pytest
 
 from penstock.client import Admin, TopicDescription
 from penstock.client.local.cluster import DevCluster
@@ -10,6 +11,8 @@ from penstock.node.requests.locator import USABLE_S
 from penstock.v1 import common_pb2
 from penstock.v1 import consumer_service_pb2 as pb
 from penstock.v1 import consumer_service_pb2_grpc as services
+
+pytestmark = pytest.mark.long
 
 TOPICS = 12
 PARTITIONS = 6

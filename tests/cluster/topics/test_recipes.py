@@ -20,6 +20,8 @@ from tests.client.test_docs import examples
 from tests.cluster.topics.test_request_ids import create, stored
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 *_, SCHEDULER, OUTBOX, LATEST = examples("recipes.md")
 """The others run in tests/docs/test_guides.py."""
 RELAY = f"""{OUTBOX}

@@ -15,6 +15,8 @@ from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.common_pb2 import ACKS_ALL, ACKS_LEADER
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def node(start_cluster: Callable[..., DevCluster]) -> str:

@@ -21,6 +21,8 @@ from penstock.v1 import (
     topic_service_pb2_grpc,
 )
 
+pytestmark = pytest.mark.long
+
 
 async def error_of(call: object) -> PenstockError:
     try:

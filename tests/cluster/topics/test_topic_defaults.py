@@ -19,6 +19,8 @@ from tests.cluster.mirrors.mirror_calls import setting
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 WEEK_MS = 604_800_000
 TABLES = f"""
 [kafka]

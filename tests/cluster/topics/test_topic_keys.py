@@ -21,6 +21,8 @@ from tests.cluster.conftest import CALM
 from tests.cluster.groups.test_group_commands import Program
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 RECORDS = 3000
 TERMINAL = "\x1b[31mred"
 FORMULA = "=1+1"
@@ -143,7 +145,6 @@ def test_partitions_are_added_without_a_question_only_if_no_order_is_lost(pensto
         assert len(admin.add_partitions("growing", 7).partitions) == 7, "programs are not asked"
 
 
-@pytest.mark.long
 def test_a_killed_copy_goes_on_and_puts_each_key_into_one_partition_in_order(penstock: Program, boot: str) -> None:
     def publish(begin: int, end: int) -> None:
         for number in range(begin, end):

@@ -24,6 +24,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.names import new_name
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = 3
 
 
@@ -54,6 +56,7 @@ def boot(calm_cluster: DevCluster) -> str:
     return calm_cluster.bootstrap
 
 
+@pytest.mark.first
 async def test_partitions_show_a_transaction_together_or_not_at_all(boot: str) -> None:
     name = await topic(boot)
     async with Producer(boot, transactional_id=new_name("id")) as producer:
@@ -88,6 +91,7 @@ async def copy(boot: str, source: str, target: str, group: str, transactional_id
     return ends
 
 
+@pytest.mark.first
 async def test_what_is_read_is_written_once_while_members_come_and_go(boot: str) -> None:
     source, target, group = await topic(boot, records=200), await topic(boot), new_name("group")
     everything = Counter(await read(boot, source))
@@ -237,7 +241,6 @@ def test_the_blocking_clients_do_the_same(boot: str) -> None:
     assert Counter(asyncio.run(read(boot, target))) == Counter(asyncio.run(read(boot, source)))
 
 
-@pytest.mark.long
 async def test_killed_nodes_tear_nothing(start_cluster: Callable[..., DevCluster]) -> None:
     """Leaders, coordinators and the controller are killed one after the other while pairs are written."""
     cluster = start_cluster()

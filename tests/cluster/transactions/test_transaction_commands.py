@@ -19,6 +19,8 @@ from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
 from tests.cluster.groups.test_group_commands import Program
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def boot(calm_cluster: DevCluster) -> str:

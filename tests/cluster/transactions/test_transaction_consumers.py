@@ -20,6 +20,8 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.transactions.test_client_transactions import PARTITIONS, read, topic
 from tests.names import new_name
 
+pytestmark = pytest.mark.long
+
 
 class Pair(NamedTuple):
     """A program that reads 5 records from each partition of `source` and writes to `target`."""

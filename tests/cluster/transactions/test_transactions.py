@@ -23,6 +23,8 @@ from tests.cluster.transactions.transacting import (
     values,
 )
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def nodes(calm_cluster: DevCluster) -> AsyncIterator[Nodes]:

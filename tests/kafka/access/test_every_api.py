@@ -21,6 +21,8 @@ from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
 from penstock.node.listeners.kafka.server.versions import APIS
 from tests.kafka.access.users import Users
 
+pytestmark = pytest.mark.long
+
 NAME = "secret"
 """Of the topic, the group and the transactional id in all requests."""
 NO_ID = bytes(16)

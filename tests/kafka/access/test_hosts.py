@@ -1,6 +1,10 @@
 """ACLs for one address, as Kafka's tools write them."""
 
+import pytest
+
 from tests.kafka.access.users import Users
+
+pytestmark = pytest.mark.long
 
 TOPIC, LITERAL, DESCRIBE, DENY, ALLOW, ANY = 2, 3, 8, 2, 3, 1
 AUTHORIZATION_FAILED, UNKNOWN_TOPIC, INVALID_REQUEST = 29, 3, 42

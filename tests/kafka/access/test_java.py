@@ -7,7 +7,7 @@ import pytest
 from tests.kafka.access.users import PASSWORD, Users
 from tests.kafka.clients.java import Java
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # a dozen programs, which take long to start
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]  # a dozen programs, which take long to start
 
 
 @pytest.fixture(scope="module")

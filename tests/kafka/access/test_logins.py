@@ -7,6 +7,8 @@ from tests.access.callers import Caller
 from tests.access.provider import Provider
 from tests.kafka.access.users import PASSWORD, Users
 
+pytestmark = pytest.mark.long
+
 
 def test_a_stranger_may_only_log_in(users: Users) -> None:
     with users.stranger() as stranger:

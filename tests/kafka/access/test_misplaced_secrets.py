@@ -15,6 +15,8 @@ from tests.access.provider import signed
 from tests.kafka.access.raw_client import RawClient
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 SECRET = "correct-horse-battery-staple"
 
 

@@ -8,7 +8,7 @@ from penstock.node.guard.access.call_rules import GROUP, READ, TOPIC, WRITE
 from tests.kafka.access.users import PASSWORD, Users
 from tests.kafka.clients import programs
 
-pytestmark = [pytest.mark.long, programs.FETCHES]
+pytestmark = [pytest.mark.nightly, programs.FETCHES]
 
 
 def test_franz_go(users: Users, tmp_path: Path) -> None:

@@ -2,8 +2,12 @@
 
 import time
 
+import pytest
+
 from penstock.node.guard.access.call_rules import GROUP, READ, TOPIC
 from tests.kafka.access.users import Users
+
+pytestmark = pytest.mark.long
 
 WAIT_S = 60.0
 NO_COORDINATOR_YET = {14, 15, 16}

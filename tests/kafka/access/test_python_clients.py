@@ -20,7 +20,7 @@ from tests.kafka.clients.python_clients import kafka_python
 
 TIMEOUT_S = 60.0
 MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
-pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:::kafka")]
 logging.getLogger("kafka").setLevel(logging.CRITICAL)  # pytest keeps records, and these would keep open sockets
 
 

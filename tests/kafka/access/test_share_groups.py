@@ -1,9 +1,13 @@
 """The rights on topics that the requests of share groups need, each time."""
 
+import pytest
+
 from penstock.node.guard.access.call_rules import ALTER_CONFIGS, DELETE, DESCRIBE, GROUP, READ, TOPIC
 from tests.kafka.access.test_every_api import codes
 from tests.kafka.shares.members import ACCEPT, PASSING, Member, only
 from tests.waiting import wait_until
+
+pytestmark = pytest.mark.long
 
 TOPIC_DENIED, GROUP_DENIED = 29, 30
 

@@ -21,6 +21,8 @@ from tests.kafka.access.users import Users
 from tests.kafka.shares.members import PASSING
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 LIMIT = 8
 GROUP_MAX_SIZE_REACHED = 81
 

@@ -2,9 +2,13 @@
 
 import socket
 
+import pytest
+
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.access.users import Users
 from tests.quotas.test_throttling import produce
+
+pytestmark = pytest.mark.long
 
 
 def test_a_client_that_has_not_logged_in_uses_nobodys_limit(users: Users, secured: DevCluster) -> None:

@@ -24,7 +24,7 @@ from tests.kafka.clients.python_clients import kafka_python
 
 TIMEOUT_S = 60.0
 SUBJECT = "CN=eve,OU=Tests,O=Acme"
-pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:::kafka")]
 
 
 @pytest.fixture(scope="module")
@@ -131,7 +131,7 @@ def test_strangers_see_what_everybody_may_see(users: Users, known: None, authori
 # ---- each client writes, reads in a group, and says that a password is wrong
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @programs.FETCHES
 def test_java(users: Users, owner: str, authority: Authority, tmp_path: Path) -> None:
     """The client and the console tools."""
@@ -141,7 +141,7 @@ def test_java(users: Users, owner: str, authority: Authority, tmp_path: Path) ->
     assert refused.endswith(f"SaslAuthenticationException: Authentication failed: {REFUSAL}")
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @programs.FETCHES
 def test_franz_go(users: Users, owner: str, authority: Authority, tmp_path: Path) -> None:
     program, ca = programs.go_program("login", tmp_path), str(authority.path)
@@ -151,7 +151,6 @@ def test_franz_go(users: Users, owner: str, authority: Authority, tmp_path: Path
         programs.run([*program, *login, "wrong", owner, ca])
 
 
-@pytest.mark.long
 def test_librdkafka(users: Users, owner: str, authority: Authority) -> None:
     told: list[confluent_kafka.KafkaError] = []
     settings = {
@@ -194,7 +193,6 @@ async def use_aiokafka(topic: str, settings: dict[str, Any], password: str) -> b
     return record.value
 
 
-@pytest.mark.long
 @LEAVES_SOCKETS_OPEN
 def test_aiokafka(users: Users, owner: str, authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     settings: dict[str, Any] = {

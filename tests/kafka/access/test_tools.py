@@ -18,6 +18,8 @@ from confluent_kafka.admin import (
 
 from tests.kafka.access.users import PASSWORD, Users
 
+pytestmark = pytest.mark.nightly
+
 TIMEOUT_S = 60.0
 ALLOW, DENY = AclPermissionType.ALLOW, AclPermissionType.DENY
 

@@ -10,6 +10,8 @@ from penstock.storage import ExpireProducers, Store
 from tests.kafka.clients.python_clients import TIMEOUT_S
 from tests.storage.support import done
 
+pytestmark = pytest.mark.long
+
 
 def forget_all_producers(cluster: DevCluster) -> None:
     """Restart the nodes with stores in which all producers have expired."""

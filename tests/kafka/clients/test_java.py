@@ -10,7 +10,7 @@ from penstock.client.blocking import Admin
 from tests.kafka.clients.java import Java
 from tests.kafka.clients.programs import FETCHES
 
-pytestmark = FETCHES
+pytestmark = [pytest.mark.long, FETCHES]
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +32,7 @@ def test_the_first_commands_of_every_kafka_tutorial(kafka, java):
     assert sorted(consumed.split()) == ["one", "three", "two"]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_tools_describe_and_change_topics(kafka, java):
     server = f"--bootstrap-server {kafka.bootstrap}"
     settings = "--config retention.ms=60000 --config segment.bytes=1048576"
@@ -46,7 +46,6 @@ def test_tools_describe_and_change_topics(kafka, java):
     assert "retention.ms" not in described
 
 
-@pytest.mark.long
 def test_transactions(kafka, java):
     """Four committed, two aborted; the instance that was replaced commits nothing."""
     *_, fenced, committed, _ = java.program("Transactions.java", kafka.bootstrap, "transactional")
@@ -55,7 +54,7 @@ def test_transactions(kafka, java):
     assert committed == f"read_committed 41 [{', '.join([*kept, 'last'])}]"
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_quotas_are_set_as_in_kafka(kafka, java):
     """The settings of a dozen tutorials, word by word."""
     server = f"--bootstrap-server {kafka.bootstrap}"
@@ -80,7 +79,7 @@ def test_quotas_are_set_as_in_kafka(kafka, java):
     assert "consumer" not in java.shell(f"kafka-configs.sh {server} --describe --entity-type clients --entity-default")
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.own_cluster
 def test_partitions_are_moved_as_in_kafka(kafka, java, tmp_path):
     """The steps of Kafka's manual: write a plan, carry it out, look whether it is complete, elect its leaders."""
@@ -108,7 +107,7 @@ def test_partitions_are_moved_as_in_kafka(kafka, java, tmp_path):
     assert "No partition reassignments found" in java.shell(f"{move} --list")
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_transactions_are_listed_as_in_kafka(kafka, java):
     producer = confluent_kafka.Producer({"bootstrap.servers": kafka.bootstrap, "transactional.id": "listed"})
     producer.init_transactions(60)

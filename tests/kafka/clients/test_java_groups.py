@@ -9,7 +9,7 @@ from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.clients import programs
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 
 MEMBERS = 3
 PARTITIONS = 6

@@ -14,7 +14,7 @@ from penstock.client.local.ports import free_ports
 from tests.kafka.clients import programs
 from tests.kafka.clients.programs import settings
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

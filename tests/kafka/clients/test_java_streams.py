@@ -11,7 +11,7 @@ from penstock.client.local.cluster import DevCluster
 from tests.kafka.clients import programs
 from tests.kafka.clients.programs import settings
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 
 ROUND = 500
 """Lines of three words."""

@@ -9,6 +9,8 @@ from penstock.client import Admin, Consumer, LogDivergedError, TopicPartition, b
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.python_clients import TIMEOUT_S, Sent, penstock_writes
 
+pytestmark = pytest.mark.long
+
 UNCLEAN = {"unclean_leader_election": True, "min_insync_replicas": 1}
 
 

@@ -9,6 +9,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.kafka.clients.python_clients import TIMEOUT_S
 
+pytestmark = pytest.mark.long
+
 RECORDS = 20_000
 KILLED_AT = (RECORDS // 4, RECORDS // 2)
 

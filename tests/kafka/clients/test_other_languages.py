@@ -13,15 +13,13 @@ from penstock.client import Record, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.clients import programs
 
-pytestmark = programs.FETCHES
+pytestmark = [pytest.mark.nightly, programs.FETCHES]
 COUNT = 500
 PARTITIONS = 3
 VALUES = [str(number) for number in range(COUNT)]
 
-GO = [pytest.param(name, marks=pytest.mark.long) for name in ("franz", "sarama", "segmentio")]
 
-
-@pytest.fixture(scope="module", params=["kafkajs", *GO])
+@pytest.fixture(scope="module", params=["kafkajs", "franz", "sarama", "segmentio"])
 def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Return the command that runs a client's program."""
     folder: Path = tmp_path_factory.mktemp(request.param)
@@ -65,7 +63,6 @@ def test_two_members_of_a_group_share_a_topic_and_commit(client: list[str], kafk
         assert [partition.lag for partition in admin.describe_group(topic).partitions] == [0] * PARTITIONS
 
 
-@pytest.mark.long
 def test_franz_go_copies_a_topic_exactly_once(kafka: DevCluster, topic: str, tmp_path: Path) -> None:
     fill(kafka, topic)
     program = programs.go_program("franz", tmp_path)

@@ -10,6 +10,7 @@ from penstock.client import Producer
 from penstock.client.cli import run
 from tests.kafka.clients.python_clients import NOT_INSTALLED, READERS, TIMEOUT_S, WRITERS, Sent, confluent_reads, create
 
+PLAIN_WRITERS = ("confluent", "aiokafka", "kafka-python", "penstock")
 RECORDS = [
     Sent(b"key", b"value", (("h", b"1"), ("h", b"2"), ("empty", b"")), 1_700_000_000_000),
     Sent(b"key", None, (), 1_700_000_000_001),
@@ -17,10 +18,12 @@ RECORDS = [
     Sent(b"", b"", (("grün", b"\xff"),), 1_700_000_000_002),
     *(Sent(b"%d" % number, b"x" * number, (), 1_700_000_001_000 + number) for number in range(2_000)),
 ]
-pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:::kafka")]
 
 
-@pytest.mark.parametrize("writer", WRITERS)
+@pytest.mark.parametrize(
+    "writer", [pytest.param(name, marks=pytest.mark.first if name in PLAIN_WRITERS else ()) for name in WRITERS]
+)
 def test_what_one_writes_all_read(kafka, writer):
     topic = "from-" + writer.replace(" ", "-")
     create(kafka.bootstrap, topic)

@@ -11,6 +11,8 @@ from confluent_kafka import KafkaException
 from penstock.client import Consumer, blocking
 from penstock.client.local.cluster import DevCluster
 
+pytestmark = pytest.mark.long
+
 QUIET = {"log_level": 2}
 """Librdkafka goes on looking for the nodes after a test."""
 TIMEOUT_S = 60.0

@@ -10,6 +10,8 @@ from tests.cluster.conftest import CALM
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.programs import until
 
+pytestmark = pytest.mark.long
+
 GROUP = "streams"
 
 
@@ -19,7 +21,6 @@ def kafka_limits():
     return CALM
 
 
-@pytest.mark.long
 def test_a_group_with_members_is_not_empty(kafka: DevCluster) -> None:
     with RawClient(kafka.plan.nodes[0].kafka_port) as any_node:
         until(lambda: any_node.call("FindCoordinator", 3, key=GROUP).error_code == 0)

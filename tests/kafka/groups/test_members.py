@@ -27,6 +27,7 @@ PARTITIONS = 8
 NOT_READY = {"COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"}
 
 pytestmark = [
+    pytest.mark.long,
     LEAVES_SOCKETS_OPEN,
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]

@@ -10,8 +10,9 @@ from penstock.chaos.workload import Access, Workload, WorkloadOptions
 from penstock.client.local.cluster import DevCluster
 from tests.chaos.workload.running import STOP_PATIENCE_S, Run, done, nodes_of
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_each_protocol_reads_three_topics_of_the_same_name(kafka: DevCluster, tmp_path: Path) -> None:
     path, options = tmp_path / "history.jsonl", WorkloadOptions(topics=(), remakers=KAFKA.remakers).only()
     access = {"c1": Access(",".join(nodes_of(kafka).values())), "kafka": Access(kafka=kafka.bootstrap)}

@@ -8,6 +8,8 @@ import pytest
 from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 60.0
 
 

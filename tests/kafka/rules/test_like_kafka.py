@@ -20,6 +20,8 @@ from tests.kafka.access.raw_client import RawClient
 from tests.kafka.rules.asking import NO_ID, OF_TOPIC, TOPIC, Asker
 from tests.kafka.rules.cases import KINDS, LONG, Case, recorded
 
+pytestmark = pytest.mark.long
+
 INVALID, UNKNOWN = "INVALID_TOPIC_EXCEPTION", "UNKNOWN_TOPIC_OR_PARTITION"
 _LONG_IDS = ("'g'*250", "'g'*1000", "'ü'*1000", "'g'*32000")
 DIFFERENCES = {
@@ -83,7 +85,6 @@ def test_each_case_has_kafkas_answer() -> None:
     assert all(kafkas[case] != ours for case, ours in DIFFERENCES.items())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_answers_are_kafkas(asker: Asker, kind: Callable[[], Iterator[Case]]) -> None:
     expected = recorded() | DIFFERENCES
@@ -92,7 +93,6 @@ def test_the_answers_are_kafkas(asker: Asker, kind: Callable[[], Iterator[Case]]
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.long
 def test_refusals_use_the_names_that_the_caller_used(asker: Asker, broker: LocalBroker) -> None:
     lags = {"min.compaction.lag.ms": "6", "max.compaction.lag.ms": "5"}
     expected = "max.compaction.lag.ms 5 ms is below min.compaction.lag.ms 6 ms"
@@ -107,7 +107,6 @@ def test_refusals_use_the_names_that_the_caller_used(asker: Asker, broker: Local
             admin.alter_topic(broker.new_topic(), {"retention.ms": "x"})
 
 
-@pytest.mark.long
 def test_a_negative_offset_takes_the_committed_one_away(asker: Asker, broker: LocalBroker) -> None:
     with blocking.Admin(broker.bootstrap) as admin:
         for offset, expected in ((0, [0]), (-2, [])):
@@ -117,7 +116,6 @@ def test_a_negative_offset_takes_the_committed_one_away(asker: Asker, broker: Lo
     assert asker.commit("busy", offset=-1) == asker.commit("busy", offset=0) == "UNKNOWN_MEMBER_ID"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("commits", "expected"),
     [
@@ -161,14 +159,12 @@ def test_rule_20_a_member_that_has_dropped_its_id_sets_no_offset(asker: Asker, b
         assert [one.topic for one in admin.describe_group(name).partitions] == ["plain"]
 
 
-@pytest.mark.long
 def test_settings_of_kafka_3_are_kept(asker: Asker) -> None:
     """MirrorMaker copies them from such a cluster."""
     answer = asker.setting(("message.format.version", "2.8-IV1"), ("message.downconversion.enable", "false"))
     assert answer == "ok message.downconversion.enable='false'/1 message.format.version='2.8-IV1'/2"
 
 
-@pytest.mark.long
 def test_what_a_topic_has_can_be_written_back(broker: LocalBroker) -> None:
     """Earlier versions kept any value, and AlterConfigs must repeat all that is to stay."""
     config = pb.TopicConfig(explicit=["compression.type=none", "segment.size=5"])
@@ -182,7 +178,6 @@ def test_what_a_topic_has_can_be_written_back(broker: LocalBroker) -> None:
     assert {(one.name, one.value) for one in found.configs if one.config_source == OF_TOPIC} == set(settings)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("policy", ["compact", ""])
 def test_a_topic_with_a_retention_without_effect_is_copied(
     asker: Asker, broker: LocalBroker, policy: str, capsys: pytest.CaptureFixture[str]
@@ -197,7 +192,6 @@ def test_a_topic_with_a_retention_without_effect_is_copied(
     assert (config.cleanup_policy, config.retention_ms, config.retention_bytes) == (policy or "none", None, 0)
 
 
-@pytest.mark.long
 def test_a_retention_beside_compact_is_restored_from_a_backup(
     asker: Asker, broker: LocalBroker, tmp_path: Path
 ) -> None:

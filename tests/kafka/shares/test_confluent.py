@@ -4,9 +4,12 @@ import asyncio
 import time
 from collections import Counter
 
+import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue, seconds
+
+pytestmark = pytest.mark.first
 
 
 def share_consumer(kafka, queue, **settings):

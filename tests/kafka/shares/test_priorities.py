@@ -11,6 +11,8 @@ from tests.cluster.queues.queueing import raw_queue
 from tests.kafka.clients import programs
 from tests.kafka.shares.clients import ALL_MODES, Workers
 
+pytestmark = pytest.mark.long
+
 URGENT, ORDINARY = 3_000, 3_000
 BATCH = 500
 """The most jobs that each of these clients asks a node for."""
@@ -37,7 +39,6 @@ async def check_urgent_jobs_go_first(kafka, command, folder, modes):
     assert taken[:left_to_lease].count("ordinary") == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("members", [1, 3])
 async def test_confluent_kafka_gets_urgent_jobs_first(kafka, tmp_path, members):
     command = [sys.executable, str(programs.HERE / "share_program.py")]

@@ -25,6 +25,8 @@ from tests.kafka.shares.members import (
 )
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 GROUP_SETTINGS = 32
 LONG = seconds(600)
 
@@ -309,7 +311,6 @@ async def test_a_worker_by_grpc_keeps_the_offsets_from_being_changed(kafka):
         assert share.coordinator().call("AlterShareGroupOffsets", **asked).error_code == ErrorCode.NON_EMPTY_GROUP
 
 
-@pytest.mark.long
 async def test_a_group_can_be_deleted_right_after_its_last_member_has_closed(kafka):
     async with share_of(kafka, 1) as share:
         member, coordinator = share.member(), share.coordinator()

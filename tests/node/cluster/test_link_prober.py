@@ -17,6 +17,8 @@ from tests.simulation.kernel.network import Network
 from tests.simulation.kernel.rpc import SimChannel, SimServer
 from tests.simulation.kernel.scheduler import Scheduler
 
+pytestmark = pytest.mark.long
+
 STEP_S = 0.1
 
 

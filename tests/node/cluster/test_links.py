@@ -8,6 +8,8 @@ import pytest
 from penstock.internal.v1.links_pb2 import LinkReport
 from penstock.node.cluster.links.table import FIT, UNFIT_WEIGHT, LinkTable, Verdict
 
+pytestmark = pytest.mark.long
+
 SESSION_MS, TICK_MS = 3_000, 200
 
 

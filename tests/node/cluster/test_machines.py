@@ -30,6 +30,8 @@ from tests.node.cluster.metadata_cluster import MetadataCluster
 from tests.raft.metadata.metadata_world import World
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 PROPERTY = settings(max_examples=100, deadline=None)
 Replicas = tuple[int, ...]
 
@@ -249,7 +251,6 @@ def test_below_its_feature_level_a_machine_leaves_no_trace() -> None:
     assert encode_image(named.image) == encode_image(World.with_nodes(3, level=MACHINE_LEVEL - 1).image)
 
 
-@pytest.mark.long
 async def test_machines_take_effect_when_the_last_node_is_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,6 +23,8 @@ from tests.certificates import Authority
 from tests.node.network.stepped_tls import SteppedClient
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 DATA = random.Random(1).randbytes(1_000_000)
 
 

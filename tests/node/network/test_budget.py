@@ -20,6 +20,8 @@ from penstock.node.network.budget import (
 from penstock.node.network.loop_grpc.server import FIRST_CALL
 from penstock.node.network.refusals import LASTING_S
 
+pytestmark = pytest.mark.long
+
 
 class Connection:
     def __init__(self, budget: NodeBudget, host: str = "a", *, must_log_in: bool = True) -> None:

@@ -5,6 +5,8 @@ import pytest
 
 from penstock.node.network.handlers import guarded
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("kind", ["unary_unary", "unary_stream", "stream_unary", "stream_stream"])
 async def test_a_refused_call_does_not_reach_its_method(kind: str) -> None:

@@ -2,9 +2,13 @@
 
 import asyncio
 
+import pytest
+
 from penstock.node.network import heavy_work
 from penstock.node.network.budget import TURN_US
 from penstock.node.network.heavy_work import HeavyWork
+
+pytestmark = pytest.mark.long
 
 
 async def test_work_that_has_begun_goes_on_while_it_clogs_the_node_and_new_requests_follow():

@@ -29,6 +29,8 @@ from tests.node.network.http_wire import Wire
 from tests.node.schemas.schema_node import SchemaNode
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 ADDRESS = Endpoint("127.0.0.1", 1)
 TOKEN = "t" * MAX_TOKEN
 SESSION = "Cookie: other=1; session=secret"

@@ -21,6 +21,8 @@ from penstock.node.settings.config import NodeLimits
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.common_pb2 import ACKS_ALL
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 
 

@@ -3,12 +3,16 @@
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from penstock.node.network.open_listeners import open_listeners
 from penstock.node.settings.access import AccessSettings
 from penstock.node.settings.config import Endpoint, NamedListener, NodeConfig
 from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings
 from penstock.protocol.limits import MAX_LISTENER_NAME, MAX_LISTENERS
 from penstock.raft.metadata.apply_nodes import MAX_TEXT
+
+pytestmark = pytest.mark.long
 
 HERE, FILE = Endpoint("127.0.0.1", 1), Path("x")
 LOCAL = NodeConfig(1, FILE, HERE, HERE, HERE, HERE, {1: HERE}, kafka_listen=HERE, metrics_listen=HERE)

@@ -11,6 +11,8 @@ from penstock.node.network.origins import begin_passing, end_passing, host_of, p
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.settings.config import Endpoint
 
+pytestmark = pytest.mark.long
+
 CLIENT = "127.0.0.2"
 
 

@@ -6,6 +6,8 @@ from tests.mutation import Mutant, caught
 from tests.node.partitions.mutants import MUTANTS
 from tests.node.partitions.world import run
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("first_seed", range(0, 80, 20))
 def test_no_schedule_tears_a_transaction(first_seed: int) -> None:

@@ -31,6 +31,8 @@ from tests.storage.support import new_store
 from tests.storage.test_copying import grown
 from tests.storage.test_disk_space import MIB, du
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 200
 SERVES = '"serving, node_epoch'
 
@@ -293,7 +295,6 @@ async def test_damage_ends_it(running: Any) -> None:
     assert process.returncode == 70
 
 
-@pytest.mark.long
 async def test_sigterm_during_the_copy_ends_it_and_the_next_start_has_the_store(running: Any) -> None:
     node, process = await running("hang")
     await ask(node)

@@ -47,6 +47,8 @@ from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState
 from tests.node.test_main import Node
 from tests.storage.support import done, settle
 
+pytestmark = pytest.mark.long
+
 UUID = "c70d2d20-6fa9-4d7e-9cae-933f184b3eb0"
 ORDERS, TRANSACTIONS, LATE = (bytes([number]) * 16 for number in (1, 2, 3))
 LOST = ("--lost", "2", "--lost", "3")

@@ -12,6 +12,8 @@ from penstock.storage import Store
 from penstock.storage.directory import DATA_FILE, UNFINISHED
 from tests.node.test_main import Node
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Node:

@@ -12,6 +12,8 @@ from penstock.node.schemas.checker import MAX_WAITING, SchemaCheckerProcess
 from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as v1
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def checker() -> AsyncIterator[SchemaCheckerProcess]:

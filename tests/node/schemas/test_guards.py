@@ -15,6 +15,8 @@ from penstock.node.schemas.json import JsonSchemaFormat
 from penstock.node.schemas.json import compatibility as comparison
 from penstock.node.schemas.json_text import MAX_NESTING, MAX_SCHEMA_BYTES
 
+pytestmark = pytest.mark.long
+
 FORMATS = [AvroFormat(), JsonSchemaFormat()]
 DRAFT = "https://json-schema.org/draft/2020-12/schema"
 

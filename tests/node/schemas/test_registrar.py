@@ -16,6 +16,8 @@ from penstock.raft.metadata.command import SCHEMA_LEVEL
 from penstock.v1 import schema_service_pb2 as v1
 from tests.node.schemas.schema_node import INT, LONG, STRING, SchemaNode, record
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def node() -> SchemaNode:

@@ -26,6 +26,8 @@ from penstock.raft.metadata.image import MetadataImage
 from tests.node.schemas.schema_node import INT, SchemaNode, record
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 PAGE = (Path(__file__).parents[3] / "docs/operations/schema-registry.md").read_text()
 SUBJECTS = ("used", "live", "half", "deleted", "locked", "importing", "new", "%3A.other%3Ax")
 NAMES = {

@@ -20,6 +20,8 @@ from penstock.v1 import common_pb2
 from penstock.v1.producer_service_pb2 import ProduceResponse
 from tests.node.requests.locators import lone_locator
 
+pytestmark = pytest.mark.long
+
 LARGE = 1_000_000
 
 

@@ -14,6 +14,8 @@ from tests.raft.metadata.quota_world import QUOTAS, quota, quotas
 from tests.raft.metadata.schema_checks import repeats
 from tests.raft.metadata.schema_world import SCHEMAS, configure, delete, register
 
+pytestmark = pytest.mark.long
+
 ACTS = {**ACCESS, **QUOTAS, **SCHEMAS}
 STEPS = st.lists(st.tuples(st.sampled_from(sorted(ACTS)), st.integers(1, 4), st.lists(st.integers(0, 4), max_size=4)))
 

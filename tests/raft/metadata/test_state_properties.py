@@ -30,6 +30,8 @@ from tests.raft.metadata.metadata_world import CLUSTER, World, id16
 from tests.raft.metadata.quota_world import QUOTAS
 from tests.raft.metadata.schema_world import SCHEMAS
 
+pytestmark = pytest.mark.long
+
 NODES = st.integers(1, 4)
 SUBSETS = st.lists(st.integers(0, 4), max_size=4)
 Act = Callable[[World, int, list[int]], object]
@@ -242,7 +244,7 @@ def test_without_lost_disks_whoever_may_lead_has_what_was_acknowledged(
     check_who_may_lead(schedule)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @settings(max_examples=1000, deadline=None)
 @given(LEADING)
 def test_so_it_is_in_many_schedules(schedule: list[tuple[str, int, list[int]]]) -> None:

@@ -40,6 +40,8 @@ from tests.simulation.kernel.network import Network
 from tests.simulation.kernel.rpc import SimServer
 from tests.simulation.kernel.scheduler import Scheduler
 
+pytestmark = pytest.mark.long
+
 PORT = 9092
 
 

@@ -16,6 +16,8 @@ from tests.nghttp2 import needs_nghttp2
 from tests.simulation.kernel.contract_worlds import RealWorld, SimWorld, until
 from tests.simulation.kernel.rpc_wire import ExecuteBatchError, cygrpc
 
+pytestmark = pytest.mark.long
+
 Code = grpc.StatusCode
 State = grpc.ChannelConnectivity
 World = Any

@@ -59,6 +59,8 @@ from tests.simulation.store.memory_disk import MAX_UNSYNCED, MemoryDisk
 from tests.storage.epochs import end_of_epoch
 from tests.storage.support import batch, key, use_small_limits
 
+pytestmark = pytest.mark.long
+
 SHARED_MEMORY = Path("/dev/shm")
 SEEDS = 16
 ORDINARY = 4

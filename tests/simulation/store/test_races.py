@@ -14,6 +14,8 @@ from tests.simulation.store.jobs import Jobs
 from tests.simulation.store.volume import Ended, Volume
 from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits
 
+pytestmark = pytest.mark.long
+
 
 def test_batches_leave_the_memory_without_the_garbage_collector(tmp_path, monkeypatch):
     """It goes by the number of objects, so in a node it lets gigabytes of large batches wait."""

@@ -5,6 +5,8 @@ import pytest
 from tests.suites.applications import judge
 from tests.suites.results import Outcome, Result
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     ("found", "complaints"),

@@ -5,6 +5,8 @@ import pytest
 from tests.suites.churn.history import History
 from tests.suites.churn.judge import Findings, Wait, complaints, examine, table
 
+pytestmark = pytest.mark.long
+
 BEGINNING = """\
 -3 g x start t
 -3 g y start t

@@ -8,6 +8,8 @@ from tests.suites.churn.plan import MAX_MEMBERS, TOPICS, Action, make_plan
 from tests.suites.churn.settings import MAX_POLL_INTERVAL_S, Client, Protocol
 from tests.suites.churn.suite import SECONDS, SEED
 
+pytestmark = pytest.mark.long
+
 _MAY_FOLLOW = {None: {Action.START}, Action.CLOSE: {Action.START}, Action.UNSUBSCRIBE: {Action.SUBSCRIBE}}
 _WHILE_SUBSCRIBED = {Action.CLOSE, Action.UNSUBSCRIBE, Action.POLL_LATE}
 

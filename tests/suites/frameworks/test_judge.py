@@ -9,6 +9,8 @@ from tests.suites.frameworks.judge import judge, result
 from tests.suites.frameworks.observations import History, Observation, observe
 from tests.suites.results import Outcome, Result
 
+pytestmark = pytest.mark.long
+
 STREAMS = Program(Framework.STREAMS, Membership.STATIC)
 REACTOR = Program(Framework.REACTOR, Membership.DYNAMIC)
 GOOD = Observation(records=100, pause_s=10.0)

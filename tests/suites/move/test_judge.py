@@ -5,6 +5,8 @@ import pytest
 from tests.suites.move import judge
 from tests.suites.move.judge import Record
 
+pytestmark = pytest.mark.long
+
 FIRST = Record("orders", 0, 3, b"a", b"1", (("trace", None),), 1_000)
 SECOND = Record("orders", 0, 5, b"b", b"2", (), 1_001)
 TOMBSTONE = Record("orders", 0, 8, b"a", None, (), 1_002)

@@ -4,6 +4,8 @@ import pytest
 
 from tests.suites.move.manual import ManualPage, read_manual
 
+pytestmark = pytest.mark.long
+
 PAGE = """
 ```shell
 export SOURCE=kafka-1:9092

@@ -13,6 +13,8 @@ from tests.suites.programs.history import Event, History, Stage
 from tests.suites.programs.judge import DELIBERATE, Deliberate, judge
 from tests.suites.programs.observations import RESULT, Observation, observe
 
+pytestmark = pytest.mark.long
+
 PROGRAMS = {str(program): program for program in catalogue.programs()}
 NOTHING = History([])
 INPUT = contents.of_tick(0)

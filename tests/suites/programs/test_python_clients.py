@@ -12,6 +12,8 @@ from tests.suites.programs.observations import observe
 from tests.suites.programs.playing import play
 from tests.suites.programs.system import PENSTOCK_LIMITS, System
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def kafka_limits() -> dict[str, int]:

@@ -6,6 +6,8 @@ from tests.suites.second_site import judge
 from tests.suites.second_site.events import ORDERS, PARCELS, Ack, Events
 from tests.suites.second_site.judge import LostSite, Statement
 
+pytestmark = pytest.mark.long
+
 IN, OUT = (ORDERS, 0), (PARCELS, 0)
 LOST = LostSite({IN: Statement(1, 50), OUT: Statement(1, 50)}, {IN: {0: "a", 1: "b"}, OUT: {0: "java:a"}})
 

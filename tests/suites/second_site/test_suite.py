@@ -11,11 +11,12 @@ from tests.suites.running import UnavailableError
 from tests.suites.second_site.sites import Loss
 from tests.suites.second_site.suite import Plan, Switch, run
 
+pytestmark = pytest.mark.nightly
+
 LATEST_REPORT_S = 10.0
 """On a busy machine, a mirror's report may be so old when it arrives."""
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1_500)
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux: Java and Python must read the same clock")
 def test_a_site_is_lost_behind_an_open_transaction_and_programs_go_there_and_back(tmp_path):

@@ -17,6 +17,8 @@ from tests.client.backup.bucket import serving
 from tests.client.backup.restore.test_restoring import FIRST, NEW, OLD, SECOND
 from tests.client.backup.world import write_backup
 
+pytestmark = pytest.mark.long
+
 SHA, TOPIC_ID = name_of(b"any"), "ab" * 16
 SEGMENT, INDEX = (TierObjectName(bytes.fromhex(TOPIC_ID), 0, 10, is_index).path(SHA) for is_index in (False, True))
 UNUSED = [f"segments/{SHA}", f"metadata/{SHA}"]

@@ -21,6 +21,8 @@ from penstock.client.backup.restore.verify_job import leased_verify_job
 from tests.client.backup.world import cut_of, write_backup
 from tests.mutation import SourceMutant
 
+pytestmark = pytest.mark.long
+
 NAMES = [f"2027-01-0{day}T00-00-00.000Z" for day in (1, 2, 3, 4)]
 LATER = "2027-01-05T00-00-00.000Z"
 

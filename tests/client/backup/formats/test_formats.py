@@ -40,6 +40,8 @@ from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.payload import check_payload, plain, to_kafka
 from penstock.v1 import record_pb2
 
+pytestmark = pytest.mark.long
+
 OFFSETS, TEXTS = st.integers(0, 2**62), st.text(max_size=5)
 SEGMENTS = st.builds(BackupSegment, TEXTS, OFFSETS, OFFSETS, st.integers(0, 2**31 - 1), OFFSETS)
 PARTITIONS = st.builds(PartitionBackup, OFFSETS, OFFSETS, st.lists(SEGMENTS, max_size=3).map(tuple))

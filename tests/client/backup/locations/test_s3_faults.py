@@ -29,6 +29,8 @@ from tests.client.backup.locations.steps import creates, reads_ranges, scanned, 
 from tests.client.backup.restore.test_restoring import FIRST, NEW, SECOND, MemoryCluster, restored
 from tests.client.backup.world import write_backup
 
+pytestmark = pytest.mark.long
+
 SECRET, TOKEN = "wJal/rXUt+nFEMI", "FwoGZXIvYXdz"
 SLOW_DOWN = error(503, "SlowDown", "Reduce your rate.")
 NO_ROUTE = (404, b"404 page not found\n")

@@ -13,6 +13,8 @@ from penstock.client.backup.plans.backup_plan import DAY_MS
 from penstock.client.backup.plans.expiry import HOUR_MS, BackupOutline, KeptBackups, TopicOutline
 from tests.mutation import SourceMutant
 
+pytestmark = pytest.mark.long
+
 RUN_MS = 300_000
 SHIPPED = KeptBackups(3, days=14, hours=24)
 

@@ -17,6 +17,8 @@ from penstock.client.cli.common.acl_text import (
 )
 from penstock.client.errors import access_denied
 
+pytestmark = pytest.mark.long
+
 NOTHING = {one.name: one.default for one in parameters()}
 
 

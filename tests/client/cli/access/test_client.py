@@ -10,6 +10,8 @@ from penstock.client.cli.access.client import show_clients
 from penstock.client.cli.settings import Format, Settings
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 HOSTS = tuple(f"10.0.0.{number}" for number in range(1, 6))
 STRANGE = ClientUsage("al\x1b[2Jice", "a\nb\tc", "kafka", HOSTS, 5, 1234.56, 0.0, 2.0, 30.0, ("producer_byte_rate",))
 OTHERS = ClientUsage("", "", "", (), 0, 1.0, 2.0, 3.0, 4.0)

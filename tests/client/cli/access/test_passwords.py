@@ -12,6 +12,8 @@ from penstock.client.cli.access.user import new_password
 from penstock.client.cli.tools.debug import from_files
 from tests.protocol.test_text_files import each_way, saved
 
+pytestmark = pytest.mark.long
+
 
 @each_way
 @pytest.mark.parametrize("end", ["", "\n", "\n\n \n"])

@@ -10,6 +10,8 @@ from penstock.client.cli.common.arguments import confirm_on_terminal
 from penstock.client.cli.nodes.cluster import _warn_of_two
 from penstock.client.cli.settings import Settings
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(("terminal", "yes", "asked"), [(True, False, 1), (True, True, 0), (False, False, 0)])
 def test_people_are_asked_and_programs_are_not(

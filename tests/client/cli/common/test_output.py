@@ -10,6 +10,8 @@ from penstock.client.cli import main
 from penstock.client.cli.common.output import OutputTable, show, table_lines
 from penstock.client.cli.settings import Settings
 
+pytestmark = pytest.mark.long
+
 
 def test_numbers_stand_to_the_right_and_text_to_the_left() -> None:
     table = OutputTable(("name", "number"), [("a", 1), ("表計算", None), ("bc", 100)])

@@ -10,6 +10,8 @@ from penstock.client.admin.reassignments import reassignments_of
 from penstock.client.cli.common.move_goals import EvenNodes
 from penstock.client.cli.common.reassignments import hindered
 
+pytestmark = pytest.mark.long
+
 
 def test_nodes_that_are_waited_for_and_cannot_copy_are_named() -> None:
     up = BrokerDescription(1, "h", 1, "", 1, fenced=False, durability="commit", voter=True, version="1")

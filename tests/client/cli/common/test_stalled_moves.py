@@ -9,6 +9,8 @@ import pytest
 from penstock.client import BrokerDescription, HealthProblem, PartitionDescription, Reassignment
 from penstock.client.cli.common.stalled_moves import STALL_S, MoveProgress, causes
 
+pytestmark = pytest.mark.long
+
 MOVE = Reassignment("t", 0, (1, 2, 3, 4), (1, 2, 4), (4,), (4,), 0, 100)
 PARTITION = PartitionDescription(0, 1, 0, 0, (1, 2, 3, 4), (1, 2, 3), (), (1, 2, 4), (4,))
 

@@ -15,6 +15,8 @@ from penstock.client.cli.records.consume import _RecordPrinter
 from penstock.client.cli.records.formatters import BytesEncoding, json_formatter, tsv_formatter, value_formatter
 from penstock.client.cli.settings import Format, Settings
 
+pytestmark = pytest.mark.long
+
 ODD = "a\x1b]0;b\x07\r\x9b\x7f\u202ez"
 SHOWN = rb"a\u001b]0;b\u0007\u000d\u009b\u007f\u202ez"
 RECORD = Record("orders", 1, 7, 0, b"k", b"v", (), 3)

@@ -10,6 +10,8 @@ import pytest
 
 from penstock.client.cli.common import typed
 
+pytestmark = pytest.mark.long
+
 PROBE = f"""#!{sys.executable} -S
 import sys
 sys.path[:] = {sys.path!r}
@@ -55,7 +57,6 @@ def answers_of(folder, command, keys=""):
 
 
 @needs_bash
-@pytest.mark.long
 def test_only_the_foreground_job_of_an_interactive_shell_is_typed(tmp_path):
     lines = [*TYPED, *IN_SCRIPTS]
     keys = "".join(f"{line.format(number)}\n" for number, line in enumerate(lines)) + "exit 0\n"

@@ -18,6 +18,8 @@ from penstock.v1 import group_service_pb2 as pb
 from tests.client.conftest import ServedCluster
 from tests.client.reference_groups import Groups
 
+pytestmark = pytest.mark.long
+
 DAY_MS = 1_793_577_600_000
 """2026-11-02T00:00:00Z."""
 

@@ -11,6 +11,8 @@ from penstock.client.cli.mirror.source_options import source_of
 from tests.docs.repository import ROOT
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 OF_TARGET = {"PENSTOCK_TOKEN": "ours", "PENSTOCK_TLS_CA": "ours.pem", "PENSTOCK_TLS_CERTIFICATE": "me.pem"}
 OF_SOURCE = {"PENSTOCK_MIRROR_FROM": "a:1", "PENSTOCK_MIRROR_FROM_TOKEN": "theirs"}
 

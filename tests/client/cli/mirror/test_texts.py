@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from penstock.client import TopicPartition
 from penstock.client.admin.descriptions import BrokerUsage
 from penstock.client.cli.mirror.loss_text import loss_statement
@@ -12,6 +14,8 @@ from penstock.client.mirror.preview import free_bytes, left_of
 from penstock.client.mirror.runner import TopicProgress
 from penstock.client.mirror.source import SourceBounds
 from penstock.v1 import mirror_service_pb2 as pb
+
+pytestmark = pytest.mark.long
 
 MIB = 2**20
 

@@ -8,6 +8,8 @@ import pytest
 from penstock.client.mirror.port_probe import speaks_only_kafka
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 
 async def kafka(reader, writer):
     """Kafka takes the first four bytes for a size, and closes the connection if that is above 100 MiB."""

@@ -22,6 +22,8 @@ from penstock.protocol.reasons import Reason
 from tests.client.cli.test_commands import Penstock, penstock
 from tests.client.reference_server import Cluster
 
+pytestmark = pytest.mark.long
+
 __all__ = ["penstock"]  # a fixture
 
 MIB = 1 << 20

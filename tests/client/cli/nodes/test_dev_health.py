@@ -2,10 +2,14 @@
 
 from pathlib import Path
 
+import pytest
+
 from penstock.client import HealthProblem, HealthReport
 from penstock.client.cli.nodes.health import as_dev, dev_advice
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
+
+pytestmark = pytest.mark.long
 
 CLUSTER = DevCluster(Path("/dev-home"), make_plan(range(6)).with_kafka(9092))
 

@@ -12,6 +12,8 @@ from penstock.client.cli.nodes.health import ADVICE, advice_for, advice_lines
 from penstock.protocol.health_advice import CONDITIONS
 from tests.docs.repository import ROOT
 
+pytestmark = pytest.mark.long
+
 SERVICES = (
     "health/problems.py",
     "health/spread.py",

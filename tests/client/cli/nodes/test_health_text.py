@@ -18,6 +18,8 @@ from penstock.client.cli.nodes.health import as_seen_here, health_rows, health_t
 from penstock.protocol.reasons import Reason
 from tests.mutation import SourceMutant
 
+pytestmark = pytest.mark.long
+
 
 def of_partition(topic: str, partition: int, text: str, reason: str = "UNDER_REPLICATED") -> HealthProblem:
     where = {"topic": topic, "partition": str(partition)}

@@ -3,7 +3,11 @@
 import socket
 from types import SimpleNamespace
 
+import pytest
+
 from penstock.client.cli.nodes.kafka_ports import unreachable_kafka_ports
+
+pytestmark = pytest.mark.long
 
 
 async def test_a_port_is_blamed_only_if_its_node_serves_and_another_one_takes_connections():

@@ -14,6 +14,8 @@ from tests.client.conftest import ServedCluster
 from tests.client.network.test_refused import hasty
 from tests.forks import program
 
+pytestmark = pytest.mark.long
+
 
 def nodes(count: int, observers: int = 0) -> list[BrokerDescription]:
     return [

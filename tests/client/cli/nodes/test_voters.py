@@ -10,6 +10,8 @@ from penstock.client import BrokerDescription, PartitionDescription, VoterChange
 from penstock.client.cli.nodes.cluster import _show, _show_voter_change
 from penstock.client.cli.settings import Format, Settings
 
+pytestmark = pytest.mark.long
+
 ADD, REMOVE = VoterChange(4, voter=True), VoterChange(4, voter=False)
 UNTIL = "; `penstock cluster voters` shows when it is done. Until then the voters are:"
 

@@ -9,6 +9,8 @@ from penstock.client import Record
 from penstock.client.cli.records.formatters import CSV_COLUMNS, csv_formatter
 from penstock.client.cli.records.lines import BytesEncoding
 
+pytestmark = pytest.mark.long
+
 RECORD = Record("orders", 1, 7, 1_769_860_800_001, b"k", b"v", (), 3)
 
 

@@ -2,9 +2,12 @@
 
 import math
 
+import pytest
 from google.type.date_pb2 import Date
 
 from penstock.client.cli.records.formatters import plain
+
+pytestmark = pytest.mark.long
 
 
 def test_numbers_that_json_lacks_are_texts() -> None:

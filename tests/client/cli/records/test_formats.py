@@ -8,6 +8,8 @@ from penstock.client import Record
 from penstock.client.cli.records.formatters import BytesEncoding, json_formatter, tsv_formatter, value_formatter
 from penstock.client.cli.records.lines import PropertyError
 
+pytestmark = pytest.mark.long
+
 RECORD = Record("orders", 1, 7, 1_700_000_000_000, b"k", b"v\t\\\n", (("h", b"1"), ("n", None)), 3)
 BINARY = RECORD._replace(key=None, value=b"\xff\x00", headers=())
 ALL = [f"print.{part}=true" for part in ("timestamp", "partition", "offset", "headers", "key")]

@@ -4,6 +4,8 @@ import pytest
 
 from penstock.client.cli.records.lines import LineFormatError, LineParser, ParsedLine, PropertyError
 
+pytestmark = pytest.mark.long
+
 
 def test_a_line_is_a_value_by_default() -> None:
     assert LineParser.of([]).parse(b"a,b\tc\xff") == ParsedLine(None, b"a,b\tc\xff", ())

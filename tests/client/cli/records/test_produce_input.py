@@ -13,6 +13,8 @@ from penstock.client import Record
 from penstock.client.cli import run
 from penstock.client.cli.records.lines import encode_json_line
 
+pytestmark = pytest.mark.long
+
 KEYED = ("--property", "parse.key=true", "--property", "key.separator=,")
 ROWS = "customer,order,item\r\nada-1,A1,tea\r\nbob-2,A2,kettle\r\n"
 

@@ -1,7 +1,11 @@
 """After a part of the input was sent, the advice sends the rest."""
 
+import pytest
+
 from penstock.client.cli.records.input.entries import InputProgress
 from penstock.client.cli.records.produce import DeliveryCounters, InputPosition, InputStoppedError, how_to_go_on
+
+pytestmark = pytest.mark.long
 
 TWICE = "; some records after it are in the topic already, and will be there twice."
 

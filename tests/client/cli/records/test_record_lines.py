@@ -16,6 +16,8 @@ from penstock.client.cli.records.lines import (
     encode_json_line,
 )
 
+pytestmark = pytest.mark.long
+
 data = st.none() | st.binary() | st.text().map(str.encode)
 records = st.builds(
     Record,

@@ -12,6 +12,8 @@ from penstock.client.cli.records.produce import MAX_FAILURES, ConsoleProducer, P
 from penstock.client.tasks import TURNS
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 
 class Refusing:
     """A producer and its settings, without a cluster. Refuses every record whose value is `no`."""

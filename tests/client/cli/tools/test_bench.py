@@ -22,6 +22,8 @@ from tests.forks import program
 from tests.nodes import formatted, running
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.nightly
+
 WAIT_S = 240.0
 PATIENCE = ("--timeout", "120")
 """The machine may be busy: no record is given up because of that."""

@@ -12,6 +12,8 @@ from penstock.client.cli.tools.debug import without_secrets
 from tests.client.conftest import ServedCluster
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 TOKEN = "penstock_ab12_c2VjcmV0LXNlY3JldA"
 
 

@@ -20,6 +20,8 @@ from tests import ports
 from tests.forks import program
 from tests.kafka.access.raw_client import RawClient
 
+pytestmark = pytest.mark.long
+
 Run = Callable[..., subprocess.CompletedProcess[bytes]]
 
 
@@ -74,7 +76,6 @@ def test_one_node_from_up_to_reset(penstock: Run, tmp_path: Path) -> None:
     assert penstock("dev", "status").returncode == 1
 
 
-@pytest.mark.long
 def test_a_new_cluster_creates_topics_for_kafkas_clients_until_it_is_told_not_to(penstock: Run) -> None:
     port = base_port()
 
@@ -196,7 +197,6 @@ def test_two_clusters_start_together_and_in_another_order_on_the_same_ports(pens
             remove(home)
 
 
-@pytest.mark.long
 def test_a_secure_cluster(penstock: Run, tmp_path: Path) -> None:
     """Its certificates are found by themselves, and other programs get them from the environment."""
     up = penstock("dev", "up", "--secure", "--nodes", "1", "--base-port", base_port(), "--format", "json")
@@ -252,7 +252,7 @@ def test_a_half_started_cluster_is_told_with_the_log_and_stopped(penstock: Run, 
     assert not cluster.is_running(1)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_a_cluster_moves_to_other_ports_with_its_data(penstock: Run) -> None:
     """Its nodes have kept the former addresses of each other."""
     first = penstock("dev", "up", "--base-port", base_port(3), "--format", "json")

@@ -9,6 +9,8 @@ from penstock.client import BrokerDescription, PartitionDescription, Unavailable
 from penstock.client.cli.topics.topic import MissingReplicas, missing_replicas
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 
 def broker(*, fenced: bool = False, store: str = "ok") -> BrokerDescription:
     return BrokerDescription(3, "h", 1, "", 7, fenced, "commit", voter=True, version="0.4.0", store_state=store)

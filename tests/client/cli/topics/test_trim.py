@@ -9,6 +9,8 @@ from penstock.protocol.batch import NewRecord, build
 from tests.client.cli.test_commands import Penstock, penstock
 from tests.client.reference_server import Cluster, PartitionLog
 
+pytestmark = pytest.mark.long
+
 __all__ = ["penstock"]  # a fixture
 
 

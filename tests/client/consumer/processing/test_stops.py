@@ -11,6 +11,8 @@ import pytest
 from penstock.client import Consumer, HandlerError, Producer, blocking
 from penstock.client.consumer.processing.stops import WAKING_TURNS
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def consumer(cluster):

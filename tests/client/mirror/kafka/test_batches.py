@@ -22,6 +22,8 @@ from penstock.protocol.payload import plain, times_of, to_kafka
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 from tests.client.mirror.reading import values_of
 
+pytestmark = pytest.mark.long
+
 NOW_MS = 2_000_000
 FAR = 2**62
 APPEND_TIME, TRANSACTIONAL, CONTROL, DELETE_HORIZON = 0x08, 0x10, 0x20, 0x40

@@ -23,6 +23,8 @@ from tests.client.mirror.kafka.servers import serving
 from tests.client.mirror.reading import MIB, answer, at, inspected, values_of
 from tests.nodes import formatted, running
 
+pytestmark = pytest.mark.long
+
 
 def replying(reply):
     async def handle(reader, writer):
@@ -142,7 +144,6 @@ async def test_fetches_that_come_back_early_are_not_repeated_in_a_busy_loop(pens
     assert len(sent) <= 0.3 / reader.EMPTY_PAUSE_S + 1
 
 
-@pytest.mark.long
 async def test_a_broker_that_is_silent_then_killed_then_of_another_cluster(tmp_path, monkeypatch):
     *ports, kafka_port = free_ports(3)
     plans = [make_plan(ports) for _ in range(2)]

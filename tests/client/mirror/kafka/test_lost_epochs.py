@@ -20,6 +20,8 @@ from tests.client.mirror.kafka.real import described, eventually, opened
 from tests.client.mirror.kafka.test_refusals import change_answers
 from tests.client.mirror.reading import answer, at, inspected, values_of
 
+pytestmark = pytest.mark.long
+
 READ_LAST, COPY_END = 1, 3
 
 

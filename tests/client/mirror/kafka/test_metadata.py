@@ -7,6 +7,8 @@ import pytest
 from penstock.client.mirror.kafka.metadata import ClusterMetadata, PartitionLeader, TopicMetadata, merged, metadata_of
 from penstock.protocol.address import Address
 
+pytestmark = pytest.mark.long
+
 ONE, TWO = Address("one", 1), Address("two", 2)
 BOTH = {1: ONE, 2: TWO}
 UNKNOWN = TopicMetadata(3)

@@ -10,6 +10,8 @@ from penstock.client.mirror.kafka.oauth import TokenSource
 from penstock.client.mirror.kafka.settings import read_settings
 from tests.client.mirror.kafka.servers import identity_provider
 
+pytestmark = pytest.mark.long
+
 JAVA = """sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required \\
   clientId="id" clientSecret="s3cr3t" scope="a b" extension_cluster="c1";"""
 LIBRDKAFKA = """sasl.oauthbearer.method=oidc\nsasl.oauthbearer.client.id=id\nsasl.oauthbearer.client.secret=s3cr3t

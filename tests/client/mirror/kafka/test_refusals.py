@@ -10,6 +10,8 @@ from penstock.client.mirror.kafka.login import Login
 from tests.client.mirror.kafka.real import described, eventually, opened
 from tests.client.mirror.reading import MIB, at, values_of
 
+pytestmark = pytest.mark.long
+
 
 def change_answers(monkeypatch, api, change):
     decode = messages.Api.decode

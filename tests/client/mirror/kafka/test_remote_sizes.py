@@ -4,6 +4,8 @@ import pytest
 
 from penstock.client.mirror.kafka.inventory import with_remote
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     ("offsets", "expected"),

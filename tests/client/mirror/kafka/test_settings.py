@@ -19,6 +19,8 @@ from penstock.client.mirror.kafka.settings import Password, read_settings
 from penstock.protocol.address import Address
 from tests.certificates import Authority
 
+pytestmark = pytest.mark.long
+
 SECRET = "s3cr3t"
 SCRAM = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\n"
 MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
@@ -65,7 +67,6 @@ public class Read {
 """
 
 
-@pytest.mark.long
 def test_java_reads_random_files_in_the_same_way(tmp_path):
     try:
         command = [java(), str(tmp_path / "Read.java")]

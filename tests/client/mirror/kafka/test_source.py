@@ -19,6 +19,8 @@ from tests.client.mirror.kafka.real import described, eventually, opened
 from tests.client.mirror.reading import MIB, PATIENCE_S, after, answer, at, inspected, read_to, values_of
 from tests.names import new_name
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def source(client):

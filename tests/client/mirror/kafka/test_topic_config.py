@@ -11,6 +11,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_DURATION_MS
 from penstock.raft.metadata import topic_config as node
 
+pytestmark = pytest.mark.long
+
 LONG = str(2**63 - 1)
 WEEK_MS = 604_800_000
 OF_TIERS = {"remote.storage.enable": "true", "local.retention.ms": "5000", "local.retention.bytes": "5000"}

@@ -20,6 +20,8 @@ from penstock.raft.metadata.records import decode_image, encode_image
 from penstock.v1 import schema_service_pb2 as pb
 from tests.client.mirror.schemas.registries import Registry, fixed, user_of
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def target():

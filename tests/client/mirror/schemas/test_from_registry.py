@@ -17,6 +17,8 @@ from tests.client.mirror.schemas.foreign_registry import DIALECTS, ForeignRegist
 from tests.client.mirror.schemas.registries import Registry, fixed, user_of
 from tests.refusing import REFUSING
 
+pytestmark = pytest.mark.long
+
 
 class Copier(RegistrySchemaCopier):
     def __init__(self, settings):

@@ -17,6 +17,8 @@ from tests.client.mirror.schemas.test_from_penstock import assert_locked
 from tests.client.mirror.schemas.test_from_registry import Copier, reference
 from tests.raft.metadata.schema_checks import check_registry, repeats
 
+pytestmark = pytest.mark.long
+
 
 class Sites:
     def __init__(self):

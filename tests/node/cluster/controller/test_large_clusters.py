@@ -14,6 +14,8 @@ from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import is_full
 from tests.raft.metadata.generated_images import images
 
+pytestmark = pytest.mark.long
+
 
 class PlainTracker(PendingElectionTracker):
     """Looks at every partition of every image."""

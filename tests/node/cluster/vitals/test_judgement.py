@@ -8,6 +8,8 @@ from penstock.node.cluster.links.table import SLOW_FOLLOWER_WEIGHT, SLOW_WEIGHT,
 from penstock.node.cluster.vitals.judgement import NodeJudge, OldestWork, StreamLoad, Symptoms
 from tests.node.cluster.test_links import SESSION_MS, TICK_MS, Nodes
 
+pytestmark = pytest.mark.long
+
 HANGS, MB = 10**6, 1_000_000
 
 

@@ -17,7 +17,7 @@ from tests.node.coordinators.queue.stand import DEAD, MAILS, QUEUE, QUEUE_ID, St
 
 @pytest.mark.parametrize(
     ("jobs", "restate_bytes"),
-    [(20_000, 30_000), pytest.param(1_000_000, core.RESTATE_BYTES, marks=pytest.mark.long)],
+    [(20_000, 30_000), pytest.param(1_000_000, core.RESTATE_BYTES, marks=pytest.mark.nightly)],
 )
 def test_rule_55_one_stuck_job_keeps_one_entry_and_a_short_log(monkeypatch, jobs, restate_bytes):
     monkeypatch.setattr(core, "RESTATE_BYTES", restate_bytes)

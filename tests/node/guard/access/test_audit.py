@@ -14,6 +14,8 @@ from penstock.node.guard.access import audit as module
 from penstock.node.guard.access.audit import MAX_UNKNOWN, REPEATED_MS, AuditLog
 from penstock.node.guard.access.identity import CallerIdentity
 
+pytestmark = pytest.mark.long
+
 ROOT = CallerIdentity("root", "127.0.0.1", "password")
 
 

@@ -23,6 +23,8 @@ from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.state import apply
 from penstock.v1 import access_service_pb2 as v1
 
+pytestmark = pytest.mark.long
+
 READ, ALTER, ALL = v1.OPERATION_READ, v1.OPERATION_ALTER, v1.OPERATION_ALL
 TOPIC, CLUSTER = v1.RESOURCE_TYPE_TOPIC, v1.RESOURCE_TYPE_CLUSTER
 ADMINISTER = RequiredPermission(ALTER, CLUSTER, "kafka-cluster")

@@ -17,6 +17,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, AclInfo
 
+pytestmark = pytest.mark.long
+
 ALL = AclInfo(
     resource_type=TOPIC, resource_name="t", prefixed=True, principal="User:ann", host="*", operation=READ, denies=False
 )

@@ -14,6 +14,8 @@ from penstock.raft.metadata.access import NO_ACCESS_TABLE
 from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_TOPIC
 from tests.mutation import mutant_of
 
+pytestmark = pytest.mark.long
+
 
 def authorizer(*, serves: bool) -> Authorizer:
     return Authorizer(lambda: NO_ACCESS_TABLE, (), NoAuditLog(), is_current=lambda: serves)

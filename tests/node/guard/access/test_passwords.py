@@ -2,9 +2,13 @@
 
 import asyncio
 
+import pytest
+
 from penstock.node.guard.access.authentication import MAX_CHECKS, PasswordVerifier
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.access import NO_ACCESS_TABLE
+
+pytestmark = pytest.mark.long
 
 
 async def test_an_address_without_a_check_gets_one_when_the_line_is_full() -> None:

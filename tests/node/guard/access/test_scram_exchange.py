@@ -11,6 +11,8 @@ from penstock.node.guard.access.scram_exchange import LoginError, ScramExchange
 from penstock.protocol.scram import proof_of
 from penstock.raft.metadata.access import ScramCredential
 
+pytestmark = pytest.mark.long
+
 SALT = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 NONCE = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
 FIRST = b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO"

@@ -6,6 +6,8 @@ import pytest
 
 from penstock.node.settings.access import WebTokenSettings, read_settings
 
+pytestmark = pytest.mark.long
+
 JWT = {"keys": "keys.json", "issuer": "https://login.example", "audience": "penstock"}
 
 

@@ -20,6 +20,8 @@ from penstock.node.settings.access import WebTokenSettings, read_settings
 from penstock.protocol.errors import PenstockError
 from tests.access.provider import AUDIENCE, ISSUER, Provider, signed
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def provider(tmp_path: Path) -> Provider:

@@ -8,6 +8,8 @@ from penstock.node.partitions.transactions import EMPTY_PAYLOAD
 from penstock.protocol.batch import InvalidBatchError, NewRecord, build
 from penstock.v1 import common_pb2
 
+pytestmark = pytest.mark.long
+
 RECORDS = [
     NewRecord(b"a", b"Alpha", 1_000),
     NewRecord(None, b"beta", 1_001, [("trace", b"x-77"), ("none", None)]),

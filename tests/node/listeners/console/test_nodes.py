@@ -4,12 +4,16 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from penstock.internal.v1.figures_pb2 import GetFiguresRequest, GetFiguresResponse
 from penstock.node.listeners.console.nodes import LogSizes, link_failure
 from penstock.node.parts.figures import FIGURES_LEVEL, FiguresService
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import GetBrokerUsageResponse
+
+pytestmark = pytest.mark.long
 
 SILENT = PenstockError(Reason.LEADER_NOT_AVAILABLE, "no answer")
 TOPIC: Any = SimpleNamespace(

@@ -5,6 +5,8 @@ import pytest
 from penstock.node.listeners.console.origins import FOREIGN, OriginPolicy
 from penstock.node.settings.config import Endpoint
 
+pytestmark = pytest.mark.long
+
 SITE = OriginPolicy(frozenset({"node1.example"}), Endpoint("console.example", 443))
 JSON = {"content-type": "application/json"}
 

@@ -1,7 +1,11 @@
 """Records of several partitions on one page."""
 
+import pytest
+
 from penstock.internal.v1 import console_pb2 as pb
 from penstock.node.listeners.console.search_results import MAX_PAGE_BYTES, page
+
+pytestmark = pytest.mark.long
 
 
 def record(partition: int, offset: int, timestamp_ms: int, size: int = 0) -> pb.ShownRecord:

@@ -1,7 +1,11 @@
 """When a session of the console ends."""
 
+import pytest
+
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.listeners.console.sessions import IDLE_MS, LONGEST_MS, MAX_SESSIONS, MAX_USER_SESSIONS, LoginSessions
+
+pytestmark = pytest.mark.long
 
 ALICE = CallerIdentity("alice", "127.0.0.1", "password")
 

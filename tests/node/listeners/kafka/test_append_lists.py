@@ -37,6 +37,8 @@ from tests.node.listeners.kafka.generated import both_ways
 from tests.node.partitions.replica import KEY, Replica
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 VERSION = 7
 NEVER_S = 3_600.0
 

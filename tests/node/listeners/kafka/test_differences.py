@@ -3,7 +3,11 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from penstock.node.listeners.kafka.differences import DIFFERENCES, Kind
+
+pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[4]
 REFUSES_AS_LATE = re.compile(r"may_be_late\(|fence\.check\(|\)\.check\(call|order\.admits\(|\.is_late\(")

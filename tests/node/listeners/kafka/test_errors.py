@@ -1,10 +1,13 @@
 """Kafka's error codes."""
 
+import pytest
 from kio.schema.errors import ErrorCode
 
 from penstock.node.listeners.kafka.errors import CODES
 from penstock.node.listeners.kafka.errors import ErrorCode as Code
 from penstock.protocol.reasons import Outcome, Reason
+
+pytestmark = pytest.mark.long
 
 
 def test_each_reason_has_a_code():

@@ -75,6 +75,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from tests.node.coordinators.group.membership.metadata import metadata
 
+pytestmark = pytest.mark.quick
+
 IMAGE = metadata(t=1).image
 TOPIC_ID = IMAGE.topic_ids["t"]
 OFFSET = OffsetCommitRequestPartition(0, 0)

@@ -13,6 +13,8 @@ from penstock.protocol.payload import to_kafka
 from tests.node.listeners.kafka.test_late_offsets import Program, program
 from tests.simulation.transactions.grouping import GROUP
 
+pytestmark = pytest.mark.long
+
 __all__ = ["program"]
 
 STREAMS = "totals-5d0c7a52-9b1e-4c57-a3f1-0e6f2b8d4c19-StreamThread-1-producer"

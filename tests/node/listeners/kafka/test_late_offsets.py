@@ -31,6 +31,8 @@ from tests.simulation.transactions.kafka_client import GENERATION, MEMBER
 from tests.simulation.transactions.plan import CALM
 from tests.simulation.transactions.servers import READ
 
+pytestmark = pytest.mark.long
+
 AGAIN = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 HANDLERS = {api.name: api.handle for api in APIS.values()}
 

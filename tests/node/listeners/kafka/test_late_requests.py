@@ -7,6 +7,8 @@ from penstock.node.listeners.kafka.late_requests import CoordinatorCall, LateReq
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 
 class Stand:
     """The coordinator of one producer, in its first term."""

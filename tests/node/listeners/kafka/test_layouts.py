@@ -7,6 +7,8 @@ import pytest
 
 from penstock.node.listeners.kafka.schemas import extract, layouts
 
+pytestmark = pytest.mark.long
+
 DEFINITION = """
 // A comment.
 {"name": "BrewRequest", "apiKey": 7, "validVersions": "0-3", "flexibleVersions": "2+",

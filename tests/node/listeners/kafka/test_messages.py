@@ -15,6 +15,8 @@ from penstock.node.listeners.kafka.schemas.layouts import FieldSpec, MessageSpec
 from penstock.node.listeners.kafka.wire import KafkaDecodeError, WriteBuffer
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 
+pytestmark = pytest.mark.long
+
 RANGES = {"int8": 7, "int16": 15, "int32": 31, "int64": 63}
 TEXT = st.sampled_from(["", "a", "grün", "x" * 126, "x" * 127, "ü" * 64, "y" * 300])
 

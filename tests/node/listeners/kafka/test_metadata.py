@@ -16,6 +16,8 @@ from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
 from tests.raft.metadata.generated_images import images
 
+pytestmark = pytest.mark.long
+
 ALL = MetadataRequest(None)
 
 

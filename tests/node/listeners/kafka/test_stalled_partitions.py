@@ -8,6 +8,8 @@ from penstock.node.network import stalled_writes
 from penstock.node.network.stalled_writes import REPLICAS_CHECKS
 from tests.node.listeners.kafka.test_append_lists import NEVER_S, Node, Producer, turns
 
+pytestmark = pytest.mark.long
+
 VALUE = bytes(20_000)
 
 

@@ -15,6 +15,8 @@ from penstock.raft.metadata.view import MetadataCache
 from tests.node.services.records.test_publish_fates import in_virtual_time
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 
 def cluster(*missing: int) -> MetadataImage:
     """Return three nodes with addresses for Kafka's clients."""

@@ -25,6 +25,8 @@ from penstock.raft.metadata.image import (
 )
 from penstock.raft.metadata.topic_config import TopicConfig
 
+pytestmark = pytest.mark.long
+
 TOPIC_ID = bytes(range(16))
 
 

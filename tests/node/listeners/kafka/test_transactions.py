@@ -26,6 +26,8 @@ from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 ID = "billing-1"
 NEW = 10
 """Connections from this number on were opened in the coordinator's present term."""

@@ -8,6 +8,8 @@ from penstock.node.listeners.kafka import wire
 from penstock.node.listeners.kafka.messages.delete_topics import DELETE_TOPICS_REQUEST
 from penstock.node.listeners.kafka.messages.list_offsets import LIST_OFFSETS_REQUEST
 
+pytestmark = pytest.mark.long
+
 HUGE = (2**31 - 1).to_bytes(4, "big")
 
 

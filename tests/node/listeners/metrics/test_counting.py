@@ -29,6 +29,8 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.storage.durations import BOUNDS_S, DurationHistogram
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 
 def test_a_duration_counts_in_the_bucket_whose_bound_it_does_not_pass() -> None:
     durations = DurationHistogram()

@@ -10,6 +10,8 @@ from penstock.node.listeners.metrics.exporter import PrometheusExporter
 from penstock.node.listeners.metrics.families import counter, gauge
 from penstock.storage import PartitionKey
 
+pytestmark = pytest.mark.long
+
 
 def shown(name: str) -> str:
     return gauge("members", "", ("group",), [((name,), 1)]).samples[0].labels["group"]

@@ -14,6 +14,8 @@ from penstock.node.network.http_server import HttpLimits, HttpListener, HttpPage
 from penstock.node.settings.config import Endpoint
 from tests.node.schemas.http_client import HttpClient
 
+pytestmark = pytest.mark.long
+
 LIMIT = 3
 
 

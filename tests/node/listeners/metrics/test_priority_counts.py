@@ -2,11 +2,15 @@
 
 from dataclasses import replace
 
+import pytest
+
 from penstock.node.listeners.metrics.families import queue_metrics
 from penstock.node.listeners.metrics.queue_counts import MAX_PRIORITIES, priority_backlogs
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.v1 import queue_service_pb2 as pb
 from tests.node.listeners.metrics.test_queue_counts import Coordinator
+
+pytestmark = pytest.mark.long
 
 
 async def test_only_a_queue_with_priorities_has_series_for_them():

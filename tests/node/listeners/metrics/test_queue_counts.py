@@ -4,6 +4,8 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.listeners.metrics import queue_counts
@@ -13,6 +15,8 @@ from penstock.protocol import limits
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.storage import PartitionKey
 from tests.raft.metadata.metadata_world import World
+
+pytestmark = pytest.mark.long
 
 
 class Coordinator:

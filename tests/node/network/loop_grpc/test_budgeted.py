@@ -34,7 +34,7 @@ from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, Served, call, frame, message, raw_client, reset
 from tests.waiting import spin_until
 
-pytestmark = needs_nghttp2
+pytestmark = [pytest.mark.long, needs_nghttp2]
 MIB = 1 << 20
 
 

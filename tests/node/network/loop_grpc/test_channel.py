@@ -28,7 +28,7 @@ from tests.nghttp2 import LIBRARIES, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, code_of, frame, serving
 
-pytestmark = needs_nghttp2
+pytestmark = [pytest.mark.long, needs_nghttp2]
 Code = grpc.StatusCode
 State = grpc.ChannelConnectivity
 

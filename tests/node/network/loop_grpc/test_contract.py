@@ -19,6 +19,8 @@ from tests.nghttp2 import LIBRARIES, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import code_of, raw_client, serving
 
+pytestmark = pytest.mark.long
+
 Code = grpc.StatusCode
 MIB = 1 << 20
 servers = pytest.mark.parametrize("server", LIBRARIES)

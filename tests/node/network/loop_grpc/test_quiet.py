@@ -21,6 +21,8 @@ from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import PREFACE, RawClient, call, frame, message
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 GREETING = PREFACE + frame(ends.SETTINGS, b"\0\4\0\0\0\7") + frame(ends.WINDOW_UPDATE, b"\0\1\0\0")
 """It sets the window of streams to 7 bytes."""
 PING = frame(ends.PING, b"12345678")

@@ -26,7 +26,7 @@ from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import Served, call, code_of, frame, message, raw_client, reset, serving
 
-pytestmark = needs_nghttp2
+pytestmark = [pytest.mark.long, needs_nghttp2]
 Code = grpc.StatusCode
 
 

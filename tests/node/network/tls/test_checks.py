@@ -18,6 +18,8 @@ from penstock.node.settings.config import load
 from tests.access.issuer import CLIENTS, DAY, EXPIRED, NO_SIGNATURES, NOT_BEGUN, SERVERS, Issued, issue
 from tests.mutation import SourceMutant
 
+pytestmark = pytest.mark.long
+
 UNKNOWN = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
 ONLY_VOTER = """
 node_id = 1

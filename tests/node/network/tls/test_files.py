@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives.serialization import (
 from penstock.node.network.tls.credentials import CertificateFileError, CertificateFiles, CertificatePaths
 from tests.certificates import YESTERDAY, Authority, Files
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:

@@ -19,6 +19,8 @@ from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
 from tests.nghttp2 import LIBRARIES, needs_nghttp2
 
+pytestmark = pytest.mark.long
+
 METHOD = "/service/name"
 REFUSED = grpc.StatusCode.UNAVAILABLE
 

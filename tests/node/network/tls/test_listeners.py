@@ -26,6 +26,8 @@ from penstock.raft.metadata.view import MetadataCache
 from tests.certificates import YESTERDAY, Authority
 from tests.node.schemas.schema_node import SchemaNode
 
+pytestmark = pytest.mark.long
+
 HERE = "127.0.0.1"
 
 

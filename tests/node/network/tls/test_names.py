@@ -1,6 +1,10 @@
 """Names of nodes in certificates."""
 
+import pytest
+
 from penstock.node.network.tls.names import is_named, is_valid_for
+
+pytestmark = pytest.mark.long
 
 
 def test_names() -> None:

@@ -20,6 +20,8 @@ from penstock.raft.addressee import NodeAddressee
 from tests.certificates import Authority
 from tests.nghttp2 import LIBRARIES
 
+pytestmark = pytest.mark.long
+
 METHOD = "/service/name"
 
 

@@ -26,6 +26,8 @@ from tests.certificates import YESTERDAY, Authority
 from tests.node.network.stepped_tls import SteppedClient
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 HERE = "127.0.0.1"
 
 

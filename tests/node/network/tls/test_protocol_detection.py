@@ -6,6 +6,8 @@ import pytest
 
 from penstock.node.network.tls.protocol_detection import DetectedProtocol, opening_of
 
+pytestmark = pytest.mark.long
+
 
 def hello(*protocols: str) -> bytes:
     """The first message of a client."""

@@ -12,6 +12,8 @@ from cryptography.x509.oid import NameOID
 from penstock.node.network.tls.subject import subject_of, subject_of_call
 from penstock.protocol import certificate
 
+pytestmark = pytest.mark.long
+
 ENDS = dt.datetime(2049, 12, 31, 23, 59, 59, tzinfo=dt.UTC)
 KEY = ec.generate_private_key(ec.SECP256R1())
 

@@ -42,6 +42,8 @@ from tests.storage.integrity import check_integrity
 from tests.storage.old_format import turn_old
 from tests.storage.support import append, batch, commit, done, error_of, new_log, settle, use_small_limits
 
+pytestmark = pytest.mark.long
+
 Make = Callable[..., Replica]
 
 
@@ -382,6 +384,7 @@ MUTANTS = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTANTS)
 async def test_a_mutant_of_rule_74_brings_a_deleted_key_back(
     make: Make, name: str, monkeypatch: pytest.MonkeyPatch

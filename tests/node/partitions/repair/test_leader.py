@@ -20,6 +20,8 @@ from tests.node.partitions.replication.test_rules import (
     view_of,
 )
 
+pytestmark = pytest.mark.long
+
 
 def test_rule_74_no_follower_goes_on_from_below_tombstones_that_a_repair_takes_away() -> None:
     leader = leader_of(bounds(10, mark=10), isr=(A, B))

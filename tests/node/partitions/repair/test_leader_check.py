@@ -10,6 +10,8 @@ from penstock.node.partitions.repair.copier import RangeCopier
 from penstock.node.partitions.repair.leader_check import LeaderChecks
 from tests.waiting import poll_until
 
+pytestmark = pytest.mark.long
+
 KEY, LEADER, END = (b"t" * 16, 0), 2, 4
 
 

@@ -13,6 +13,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.storage import DamagedBlockError, PartitionKey
 from tests.node.services.records.test_publish_fates import in_virtual_time
 
+pytestmark = pytest.mark.long
+
 KEY = PartitionKey(b"t" * 16, 0)
 ERROR = mock.Mock(DamagedBlockError, key=KEY, start=0, end=10, segment=0)
 DAMAGE = Damage(KEY, 0, 10, "a file", "a wrong checksum")

@@ -11,6 +11,8 @@ import pytest
 from penstock.node.partitions.repair.sources import CompactionStage, Mismatch, RepairedLog
 from penstock.storage import LogState
 
+pytestmark = pytest.mark.long
+
 OFFSETS = 4
 VALUE, TOMBSTONE, OTHER = "vto"
 """What an offset has. Other keys matter too: the removal of their tombstones raises `tombstones_below`."""
@@ -57,7 +59,7 @@ def wrong_logs(history: str) -> set[Log]:
     return wrong
 
 
-@pytest.mark.parametrize("history", ["vtvt", "vvto"])
+@pytest.mark.parametrize("history", [pytest.param("vtvt", marks=pytest.mark.nightly), "vvto"])
 def test_rule_74_no_log_has_a_wrong_value(history: str) -> None:
     assert not wrong_logs(history)
 

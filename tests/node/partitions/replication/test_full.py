@@ -21,6 +21,8 @@ from penstock.v1 import common_pb2
 from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, TestNode, request_of, send
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[TestCluster]:

@@ -7,13 +7,13 @@ from tests.node.partitions.replication.moving import run
 from tests.node.partitions.replication.removal import Compaction
 from tests.node.partitions.replication.world import World
 
+pytestmark = pytest.mark.long
+
 SEEDS = 200
 CHUNK = 50
 
 
-@pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))]
-)
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_invariants_hold_while_records_are_removed(first: int) -> None:
     moved = cleaned = 0
     for seed in range(first, first + CHUNK):

@@ -6,14 +6,14 @@ from tests.node.partitions.replication.reassigning import Deleting, Reassigning,
 from tests.node.partitions.replication.steps import Step, do
 from tests.violation import Violation
 
+pytestmark = pytest.mark.long
+
 SEEDS = 100
 CHUNK = 50
 A, B, C = 1, 2, 3
 
 
-@pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))]
-)
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_invariants_hold_while_replicas_change(first: int) -> None:
     completed = 0
     for seed in range(first, first + CHUNK):

@@ -9,6 +9,8 @@ from tests.node.partitions.replication.schedule import FROM_TRACES, run
 from tests.node.partitions.replication.world import World
 from tests.traces.player import Trace, all_traces, play_mutant
 
+pytestmark = pytest.mark.long
+
 SEEDS = 200
 ORDINARY = 100
 """The others are long tests."""
@@ -25,6 +27,7 @@ def test_invariants_hold_and_the_partition_recovers_under_random_schedules(first
         run(World(), seed)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "mutant", [mutant for mutant in MUTANTS if mutant.budget == COMMON], ids=lambda mutant: mutant.name
 )
@@ -59,6 +62,7 @@ TRACES = all_traces()
 GUARDS = [(trace, mutant) for name, mutants in DOUBLE_GUARDS.items() for trace in (TRACES[name],) for mutant in mutants]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("trace", "mutant"), GUARDS, ids=lambda part: part.name)
 def test_either_of_two_guards_is_enough(trace: Trace, mutant: ReplicationMutant) -> None:
     assert play_mutant(trace, mutant) is None

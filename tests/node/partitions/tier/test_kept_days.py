@@ -6,6 +6,8 @@ from penstock.client.backup.create.prune_job import KeptBackups, prune
 from penstock.client.backup.plans import backup_plan
 from tests.node.partitions.tier.world import World
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("wrong_days", [365, -30])
 async def test_a_clock_that_is_wrong_once_costs_one_daily_backup_at_most(tmp_path, wrong_days):

@@ -22,6 +22,8 @@ from penstock.raft.metadata import apply_tiers
 from tests.mutation import mutant_of
 from tests.node.partitions.tier import test_rules
 
+pytestmark = pytest.mark.long
+
 # The rule, where the function is, its name, and what its module says rightly and wrongly.
 MUTANTS = {
     "local retention passes the tier": (93, PartitionTier, "saved_end", "return index.end if", "return 1 << 62 if"),

@@ -24,6 +24,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueStatePage
 from tests.node.partitions.tier.world import LOG, REFUSALS, World, refuse, saved, with_index
 
+pytestmark = pytest.mark.long
+
 each_refusal = pytest.mark.parametrize("refusal", REFUSALS.values(), ids=REFUSALS)
 
 

@@ -32,6 +32,8 @@ from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse,
 from tests.node.partitions.replica import COMMITTED, KEY, request
 from tests.node.partitions.tier.world import LOG, PLACE, World, refuse, saved, segments, with_index
 
+pytestmark = pytest.mark.long
+
 WAITS = Reason.LEADER_NOT_AVAILABLE
 
 

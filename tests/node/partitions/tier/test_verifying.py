@@ -1,7 +1,11 @@
 """The service reads all that it has saved within its stated time."""
 
+import pytest
+
 from penstock.client.backup.tiers import inspection
 from tests.node.partitions.tier.world import World
+
+pytestmark = pytest.mark.long
 
 
 async def test_the_time_that_a_run_takes_counts_for_the_share_of_the_next(tmp_path, monkeypatch):

@@ -6,6 +6,8 @@ import pytest
 
 from penstock.node.schemas.avro import AvroFormat
 
+pytestmark = pytest.mark.long
+
 
 def record(*fields, name="Order", **attributes):
     """A record. Fields are names of ints, or (name, type), or (name, type, default)."""

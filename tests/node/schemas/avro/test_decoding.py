@@ -6,12 +6,15 @@ import json
 import avro.compatibility
 import avro.schema
 import fastavro
+import pytest
 from hypothesis import event, given, reject, settings
 from hypothesis import strategies as st
 
 from penstock.node.schemas.avro import AvroFormat
 from penstock.node.schemas.format import SchemaParseError
 from tests.node.schemas.avro.generated import change, named_types, value_of
+
+pytestmark = pytest.mark.long
 
 SETTINGS = {"deadline": None, "database": None}
 

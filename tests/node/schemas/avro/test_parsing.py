@@ -5,6 +5,8 @@ import pytest
 from penstock.node.schemas.avro import AvroFormat
 from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
 
+pytestmark = pytest.mark.long
+
 
 def parse(schema, *references):
     text = schema if isinstance(schema, str) else json.dumps(schema)

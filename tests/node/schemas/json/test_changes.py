@@ -6,6 +6,8 @@ import pytest
 
 from penstock.node.schemas.json import JsonSchemaFormat
 
+pytestmark = pytest.mark.long
+
 
 def order(*required, closed=None, **properties):
     """An object. `closed`: its `additionalProperties`."""

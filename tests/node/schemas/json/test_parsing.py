@@ -8,6 +8,8 @@ from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
 from penstock.node.schemas.json import JsonSchemaFormat
 from penstock.protocol.schemas.json_drafts import DRAFTS
 
+pytestmark = pytest.mark.long
+
 DRAFT_2020 = "https://json-schema.org/draft/2020-12/schema"
 
 

@@ -4,12 +4,15 @@ import json
 from random import Random
 
 import jsonschema
+import pytest
 from hypothesis import event, given, reject, settings
 from hypothesis import strategies as st
 
 from penstock.node.schemas.format import SchemaParseError
 from penstock.node.schemas.json import JsonSchemaFormat
 from tests.node.schemas.json.generated import Drawing, change
+
+pytestmark = pytest.mark.long
 
 VALUES = [Drawing(Random(number)).value() for number in range(100)]
 

@@ -4,6 +4,8 @@ import pytest
 
 from penstock.node.schemas.protobuf import ProtobufFormat
 
+pytestmark = pytest.mark.long
+
 OLD_AND_NEW = {
     # what changed: old, new, what keeps the new one from reading the old (BACKWARD), and the old one the new (FORWARD)
     "nothing": ("int32 a = 1;", "int32 a = 1;", None, None),

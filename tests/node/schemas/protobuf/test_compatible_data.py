@@ -1,11 +1,14 @@
 """What is declared compatible is read: random messages of one schema, parsed with another."""
 
+import pytest
 from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message_factory import GetMessageClass
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
 from penstock.node.schemas.protobuf import ProtobufFormat
+
+pytestmark = pytest.mark.long
 
 FORMAT = ProtobufFormat()
 GROUPS = [

@@ -13,6 +13,8 @@ from penstock.node.schemas.registry import SubmittedSchema
 from penstock.v1 import schema_service_pb2 as v1
 from tests.node.schemas.schema_node import SchemaNode
 
+pytestmark = pytest.mark.long
+
 OWN = """syntax = "proto3"; package p; import "google/protobuf/descriptor.proto";
     extend google.protobuf.FieldOptions { bool personal = 50001; Rule rule = 50002; }
     message Rule { int32 most = 1; }

@@ -13,6 +13,8 @@ from penstock.node.schemas.protobuf import ProtobufFormat
 from penstock.node.schemas.protobuf.compiler import CONFLUENT, ProtoCompiler
 from penstock.node.schemas.protobuf.format import drop_default_json_names
 
+pytestmark = pytest.mark.long
+
 GOOGLE = Path(google.api.annotations_pb2.__file__).parents[2]
 OURS = Path(penstock.v1.__path__[0]).parents[1]
 FILES = {

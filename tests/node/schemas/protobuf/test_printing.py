@@ -2,10 +2,13 @@
 
 import itertools
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from penstock.node.schemas.protobuf.compiler import ProtoCompiler
+
+pytestmark = pytest.mark.long
 
 FIELDS = [
     "optional int32 f{n} = {n};",

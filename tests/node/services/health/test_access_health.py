@@ -15,6 +15,8 @@ from penstock.protocol.health_advice import advice_for
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, TokenInfo, UserInfo
 from penstock.raft.metadata.image import EMPTY_IMAGE
 
+pytestmark = pytest.mark.long
+
 DAY_MS = 86_400_000
 
 

@@ -9,6 +9,8 @@ from penstock.protocol.health_advice import advice_for
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState
 
+pytestmark = pytest.mark.long
+
 NOW_MS = 1_800_000_000_000
 """2027-01-15 08:00 UTC."""
 DAY_MS = 86_400_000

@@ -1,7 +1,11 @@
 """Coordinators that failed on a node are warned of for a while."""
 
+import pytest
+
 from penstock.node.process.counters import NodeCounters
 from penstock.node.services.health.cluster_health import RECENT_MS, failed_coordinators
+
+pytestmark = pytest.mark.long
 
 
 def test_a_fault_is_told_for_ten_minutes() -> None:

@@ -14,6 +14,8 @@ from penstock.v1 import group_service_pb2 as pb
 from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 
 class Lags(GroupLagMonitor):
     """Coordinates one group, which gets further behind by a record whenever it is measured."""

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.listeners.metrics.partition_counts import problem_counts
 from penstock.node.network.api_messages import broker_message
@@ -9,6 +11,8 @@ from penstock.node.services.health.problems import HealthProblemAgeTracker, prob
 from penstock.raft.metadata.image import Address, PendingVoterChange
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
+
+pytestmark = pytest.mark.long
 
 
 def test_a_replica_on_its_way_is_no_problem_and_one_that_was_lost_is() -> None:

@@ -22,6 +22,8 @@ from penstock.protocol.health_lines import health_lines
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 NOW = dt.datetime(2026, 1, 10, tzinfo=dt.UTC)
 FREE = "delete or trim topics, or add space"
 

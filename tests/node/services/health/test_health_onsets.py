@@ -1,7 +1,11 @@
 """For how long the problems of the metadata have lasted."""
 
+import pytest
+
 from penstock.node.services.health.problems import HealthProblemAgeTracker, problems
 from tests.raft.metadata.metadata_world import World
+
+pytestmark = pytest.mark.long
 
 
 def ages(

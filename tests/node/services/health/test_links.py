@@ -11,6 +11,8 @@ from penstock.protocol.health_lines import health_lines
 from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 NOW_MS = 20_000
 
 

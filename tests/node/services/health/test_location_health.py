@@ -8,6 +8,8 @@ from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.v1.backup_service_pb2 import TierLocationState
 from penstock.v1.cluster_service_pb2 import GetHealthResponse
 
+pytestmark = pytest.mark.long
+
 UNSAVED_MS = 1_000
 NOW_MS = 1_800_000_000_000
 """2027-01-15 08:00 UTC."""

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.coordinators.group.offsets.mirror_state import MirrorState
 from penstock.node.listeners.metrics.families import MAX_MIRRORS, mirror_metrics
@@ -12,6 +14,8 @@ from penstock.v1 import mirror_service_pb2 as pb
 from tests.cluster.mirrors.mirror_calls import setting
 from tests.node.coordinators.group.test_local_coordinators import TOPIC, WALL_MS
 from tests.node.coordinators.group.test_mirrors import FRESH, STOPPED, mirrored
+
+pytestmark = pytest.mark.long
 
 
 class Watched:

@@ -11,6 +11,8 @@ from penstock.node.services.health.cluster_health import NodeConditionsService
 from penstock.raft.metadata.view import MetadataCache
 from tests.node.cluster.test_metadata_propagation import image
 
+pytestmark = pytest.mark.long
+
 ENDED = HealthCondition("CERTIFICATE_ENDED", "it has ended", "node.pem", is_problem=True, details={"day": "today"})
 
 

@@ -23,6 +23,8 @@ from tests.mutation import SourceMutant
 from tests.node.partitions.replica import KEY, Replica, request
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 LONG_MS = STALL_MS + 2 * ROUND_MS
 
 

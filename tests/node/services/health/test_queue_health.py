@@ -23,6 +23,8 @@ from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.v1.common_pb2 import CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_DELETE
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 SESSION_MS = 3_000
 LONG_MS = PATIENCE_MS + SESSION_MS
 ERROR = PenstockError(Reason.LEADER_NOT_AVAILABLE, "no leader")

@@ -7,6 +7,8 @@ from penstock.node.services.health import quota_health
 from penstock.node.services.health.quota_health import QuotaHealthMonitor
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 
 class Watched:
     def __init__(self, **limits: int) -> None:

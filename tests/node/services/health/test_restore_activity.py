@@ -11,6 +11,8 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.cluster_service_pb2 import HealthProblem
 from tests.raft.metadata.metadata_world import World
 
+pytestmark = pytest.mark.long
+
 HOUR_MS = 3_600_000
 
 

@@ -6,6 +6,8 @@ import pytest
 
 from penstock.node.services.health.selection import TEAM_PLACES, Backlog, Urgency, choose
 
+pytestmark = pytest.mark.long
+
 BEHIND, ACTIVE, LAGGING, IDLE = Urgency
 MOST = 200
 

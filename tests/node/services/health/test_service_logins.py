@@ -12,6 +12,8 @@ from penstock.raft.metadata.access import NO_ACCESS_TABLE, TokenInfo, UserInfo
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1.backup_service_pb2 import BackupReport
 
+pytestmark = pytest.mark.long
+
 REPORT = BackupReport(location="/backups", service={"reported_ms": 100})
 TOKEN = CallerIdentity("saver", "10.0.0.1", "token", "a")
 SAVER = UserInfo("saver", administrator=True, tokens={"a": TokenInfo("a", b"", 0)})

@@ -13,6 +13,8 @@ from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.v1.backup_service_pb2 import TierPointer
 from tests.node.partitions.replica import KEY, Replica, request
 
+pytestmark = pytest.mark.long
+
 UNSAVED_MS = 120_000
 
 

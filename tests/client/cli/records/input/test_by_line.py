@@ -8,6 +8,8 @@ from penstock.client.cli.records.input.by_line import entries, lines, lines_with
 from penstock.client.cli.records.input.entries import InputError, InputProgress, InputRecord, batches
 from penstock.client.cli.records.lines import LineParser
 
+pytestmark = pytest.mark.long
+
 KEYED = LineParser.of(["parse.key=true", "key.separator=,"])
 
 

@@ -4,6 +4,8 @@ import pytest
 
 from penstock.client.cli.records.input.entries import ColumnError, ColumnMapping, InputRecord
 
+pytestmark = pytest.mark.long
+
 ROW = {"a": "1", "b": '2"', "c": "", "d": None, "p": "3", "t": "2026-01-31 12:00:00+01:00", "ms": "1769857200000"}
 
 

@@ -7,6 +7,8 @@ import pytest
 from penstock.client.cli.records.input.entries import ColumnMapping, InputError, InputRecord, batches
 from penstock.client.cli.records.input.json_objects import entries
 
+pytestmark = pytest.mark.long
+
 ID = ColumnMapping(("customer.id",))
 PRETTY = """[
     {

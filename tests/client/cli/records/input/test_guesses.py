@@ -9,6 +9,8 @@ import pytest
 
 from penstock.client.cli import run
 
+pytestmark = pytest.mark.long
+
 Read = Callable[..., tuple[list[Any], str]]
 SWALLOWING = 'id\tsays\n1\t"so it begins\n2\tand goes on\n3\tto the end"\n4\t5" pipe\n'
 

@@ -10,6 +10,8 @@ from penstock.client.cli.records.input.source import InputFormat, InputSource
 from penstock.client.cli.records.input.text import as_utf8
 from penstock.client.cli.records.lines import LineParser
 
+pytestmark = pytest.mark.long
+
 
 def _read(folder: Path, data: bytes, form: InputFormat) -> tuple[list[tuple[bytes | None, bytes | None]], list[str]]:
     (file := folder / "joined").write_bytes(data)

@@ -10,6 +10,8 @@ import pytest
 from penstock.client.cli.records.input.entries import InputError, InputProgress
 from penstock.client.cli.records.input.source import ahead, chunks_of, size_of, whole
 
+pytestmark = pytest.mark.long
+
 
 async def test_items_and_errors_arrive_in_order() -> None:
     def items() -> Iterator[int]:

@@ -8,6 +8,8 @@ from penstock.client.cli.records.input.by_line import lines_with_ends
 from penstock.client.cli.records.input.csv_rows import entries
 from penstock.client.cli.records.input.entries import ColumnMapping, InputError, InputProgress, InputRecord, batches
 
+pytestmark = pytest.mark.long
+
 CUSTOMER = ColumnMapping(("customer",))
 
 

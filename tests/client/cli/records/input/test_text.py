@@ -8,6 +8,8 @@ import pytest
 from penstock.client.cli.records.input.entries import InputError
 from penstock.client.cli.records.input.text import as_utf8, check_encoding
 
+pytestmark = pytest.mark.long
+
 TEXT = "zoë-1,Öl €\r\nbob-2,tea\r\n"
 MARKED = [
     codecs.BOM_UTF8 + TEXT.encode(),

@@ -15,6 +15,8 @@ import pytest
 from penstock.client.cli.records.input.entries import InputError
 from penstock.client.cli.records.input.text import PIECE_BYTES, unpacked
 
+pytestmark = pytest.mark.long
+
 TEXT = b"who;what\nida;tea\n"
 each_compression = pytest.mark.parametrize("compress", [gzip.compress, bz2.compress, lzma.compress])
 Compress = Callable[[bytes], bytes]

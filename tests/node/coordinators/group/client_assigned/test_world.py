@@ -6,6 +6,8 @@ from tests.mutation import Mutant, caught
 from tests.node.coordinators.group.client_assigned.mutants import MUTANTS
 from tests.node.coordinators.group.client_assigned.world import World
 
+pytestmark = pytest.mark.long
+
 SEEDS = 40
 
 

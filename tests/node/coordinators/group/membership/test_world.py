@@ -7,6 +7,8 @@ from tests.node.coordinators.group.membership.mutants import MUTANTS
 from tests.node.coordinators.group.membership.schedule import run
 from tests.node.coordinators.group.membership.world import GroupWorld
 
+pytestmark = pytest.mark.long
+
 SEEDS = 24
 
 

@@ -6,6 +6,8 @@ from tests.mutation import Mutant, caught
 from tests.node.coordinators.group.offsets.mutants import MUTANTS
 from tests.node.coordinators.group.offsets.staging_world import run
 
+pytestmark = pytest.mark.long
+
 SEEDS = 40
 
 

@@ -37,6 +37,8 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.topic_config import InvalidConfigError, altered, defaults, initial
 from penstock.v1 import topic_service_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 VALUES = {
     "cleanup.policy": "compact,delete",
     "confluent.key.schema.validation": "true",

@@ -60,6 +60,8 @@ from tests.node.coordinators.group.membership.metadata import GROUP, leadership,
 from tests.node.coordinators.group.membership.stand import Stand, turns
 from tests.node.listeners.kafka.groups.assignments import read_assignment
 
+pytestmark = pytest.mark.long
+
 RANGE = JoinGroupRequestProtocol("range", write_subscription(["t"], {}))
 JOIN = JoinGroupRequest(GROUP, 10_000, 60_000, "", None, "consumer", [RANGE])
 BEAT = ConsumerGroupHeartbeatRequest(GROUP, "m", 0, subscribed_topic_names=["t"], topic_partitions=[])

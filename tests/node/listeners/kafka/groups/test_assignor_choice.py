@@ -17,6 +17,8 @@ from tests.node.coordinators.group.membership.stand import Stand
 from tests.node.listeners.kafka.groups.assignments import read_assignment
 from tests.node.listeners.kafka.groups.test_apis import JOIN, Client, stand  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.long
+
 # ruff: noqa: F811 - the fixture is imported
 
 ALL = {"t": [0, 1, 2, 3]}

@@ -16,6 +16,8 @@ from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.core_driver import CoreDriver
 from tests.node.coordinators.group.membership.metadata import membership_request, parts
 
+pytestmark = pytest.mark.long
+
 EVERYTHING = parts("t", 0, 1, 2, 3)
 
 

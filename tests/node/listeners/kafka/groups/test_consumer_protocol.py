@@ -10,6 +10,8 @@ from penstock.node.listeners.kafka.groups.consumer_protocol import (
 from penstock.node.listeners.kafka.wire import KafkaDecodeError
 from tests.node.listeners.kafka.groups.assignments import read_assignment
 
+pytestmark = pytest.mark.long
+
 TOPICS = b"\0\0\0\x02\0\x01t\0\x01u\0\0\0\x01x"
 OWNED = b"\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x02"
 

@@ -35,6 +35,8 @@ from tests.node.coordinators.group.membership.metadata import GROUP, create, met
 from tests.node.coordinators.group.membership.stand import Stand, turns
 from tests.node.listeners.kafka.groups.test_apis import BEAT, JOIN, RANGE, Client
 
+pytestmark = pytest.mark.long
+
 REBALANCE_MS = 20_000
 
 

@@ -10,11 +10,18 @@ from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
 from tests.node.listeners.kafka.groups.model848 import FranzGo, Java, Librdkafka, search
 from tests.violation import Violation
 
+pytestmark = pytest.mark.long
+
 CLIENTS = (Java, Librdkafka, FranzGo)
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-@pytest.mark.parametrize(("changes", "faults"), [(1, 1), pytest.param(2, 1, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("changes", "faults", "client"),
+    [
+        *((1, 1, client) for client in CLIENTS),
+        *(pytest.param(2, 1, client, marks=() if client is FranzGo else pytest.mark.nightly) for client in CLIENTS),
+    ],
+)
 def test_rule_46_no_partition_has_two_owners_or_waits_without_bound(client, changes, faults):
     assert search(client, changes, faults) > 1_000
 

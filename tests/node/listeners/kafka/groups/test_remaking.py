@@ -8,6 +8,8 @@ from penstock.node.listeners.kafka.groups.reconciliation import ClassicMember, M
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
 from tests.violation import Violation
 
+pytestmark = pytest.mark.long
+
 FOUND_FAULTS = (77, 122, 124, 173, 181, 205, 220, 482, 829, 909)
 BUDGET = 200
 

@@ -27,6 +27,8 @@ from tests.node.listeners.kafka.groups.assignments import read_assignment
 from tests.node.listeners.kafka.groups.test_apis import BEAT, JOIN, RANGE, Client, assigned, stand  # noqa: F401
 from tests.waiting import until
 
+pytestmark = pytest.mark.long
+
 # ruff: noqa: F811 - the argument of the tests is that fixture
 
 STATIC = JOIN._replace(group_instance_id="i", session_timeout_ms=300_000)

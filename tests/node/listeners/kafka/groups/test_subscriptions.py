@@ -7,6 +7,8 @@ from penstock.node.listeners.kafka.groups.consumer_protocol import kafka_subscri
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 
 def catalog(*names: str) -> SubscribableTopics:
     ids = {name: name.encode() for name in names}

@@ -6,6 +6,8 @@ from tests.mutation import Mutant, caught
 from tests.node.listeners.kafka.groups.mutants import MUTANTS
 from tests.node.listeners.kafka.groups.world import KafkaWorld, run_kafka
 
+pytestmark = pytest.mark.long
+
 SEEDS = 12
 
 

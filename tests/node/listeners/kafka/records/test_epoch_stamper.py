@@ -22,6 +22,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2
 from tests.node.partitions.replica import TIMEOUT_MS, Replica, reason
 
+pytestmark = pytest.mark.long
+
 KEPT = TransactionKey(7, 3)
 REFUSED = PenstockError(Reason.NOT_ENOUGH_REPLICAS, "try again")
 

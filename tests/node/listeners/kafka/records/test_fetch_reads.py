@@ -4,12 +4,16 @@ import asyncio
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.partitions import PartitionReadRequest
 from penstock.storage import LogBatch
 from tests.node.partitions.followers.pair import Pair, pair_with
 from tests.node.partitions.followers.test_rules import is_done
 from tests.node.partitions.replica import COMMITTED
+
+pytestmark = pytest.mark.long
 
 KIB = 1024
 WAITING = {"min_bytes": 1, "max_wait_ms": 60_000}

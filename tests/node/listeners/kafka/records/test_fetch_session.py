@@ -1,5 +1,7 @@
 """Fetch sessions: what a client must repeat, and what it is told."""
 
+import pytest
+
 from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.fetch import (
     EpochEndOffset,
@@ -10,6 +12,8 @@ from penstock.node.listeners.kafka.messages.fetch import (
     PartitionData,
 )
 from penstock.node.listeners.kafka.records.fetch_session import FetchPartitionKey, FetchSession, asked, forgotten
+
+pytestmark = pytest.mark.long
 
 A, B = FetchPartitionKey("t", 0), FetchPartitionKey("t", 1)
 

@@ -17,6 +17,8 @@ from penstock.storage import LogBatch, PartitionKey
 from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED, ISOLATION_READ_UNCOMMITTED
 from tests.storage.support import as_kafka, batch
 
+pytestmark = pytest.mark.long
+
 KAFKA_PYTHON_2, KAFKA_GO, KAFKAJS, JAVA = 4, 10, 11, 18
 OLD, NEW = (KAFKA_PYTHON_2, KAFKA_GO), (KAFKAJS, JAVA)
 

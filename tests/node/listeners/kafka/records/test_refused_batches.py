@@ -19,6 +19,8 @@ from penstock.storage import ExpireProducers
 from penstock.v1 import common_pb2
 from tests.node.partitions.replica import TIMEOUT_MS, Replica, reason
 
+pytestmark = pytest.mark.long
+
 
 class Refusing:
     """A partition that takes nothing now."""

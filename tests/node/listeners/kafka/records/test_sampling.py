@@ -4,6 +4,8 @@ import pytest
 
 from penstock.node.listeners.kafka.records.sampling import BELIEVED_PER_READ, FIRST_BYTES, BatchSampler
 
+pytestmark = pytest.mark.long
+
 SIZE = FIRST_BYTES // 4
 
 

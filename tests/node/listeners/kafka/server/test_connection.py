@@ -26,6 +26,8 @@ from penstock.raft.metadata.quotas import QuotaEntity
 from tests.certificates import Authority
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 
 class Server:
     """A listener whose handlers wait until the test lets them go."""

@@ -16,6 +16,8 @@ from penstock.node.listeners.kafka.server.frames import (
 )
 from penstock.node.listeners.kafka.wire import KafkaDecodeError
 
+pytestmark = pytest.mark.long
+
 
 def request(key: int, size: int) -> bytes:
     """A request of `size` bytes, whose content is different at each place."""

@@ -23,6 +23,8 @@ from tests.floods.test_kafka import request as written
 from tests.node.listeners.kafka.server.test_connection import Server, answer, large, request, server
 from tests.waiting import spin_until
 
+pytestmark = pytest.mark.long
+
 __all__ = ["server"]
 
 VERSIONS = written("ApiVersions", 0)

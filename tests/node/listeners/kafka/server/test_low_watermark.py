@@ -5,9 +5,13 @@ import socket
 import ssl
 from pathlib import Path
 
+import pytest
+
 from penstock.node.listeners.kafka.server.backpressure import PIECE_BYTES, ReceiveLowWatermark
 from penstock.node.listeners.kafka.server.frames import ROOM_BYTES, FrameReader
 from tests.certificates import Authority
+
+pytestmark = pytest.mark.long
 
 SIZE = 200_000
 REQUEST = SIZE.to_bytes(4, "big") + bytes(SIZE)

@@ -2,7 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from penstock.node.listeners.kafka.server.backpressure import LEAST_WHOLE_BYTES, STALLED_S, RequestMemoryPool
+
+pytestmark = pytest.mark.long
 
 LIMIT = 100
 

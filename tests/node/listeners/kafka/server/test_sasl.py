@@ -20,6 +20,8 @@ from penstock.node.process.clock import corrected_by, machine_ms, monotonic_ms
 from penstock.node.settings.access import AccessSettings
 from penstock.raft.metadata.access import NO_ACCESS_TABLE
 
+pytestmark = pytest.mark.long
+
 
 class Client:
     """Sends requests by one connection. All share the node's parts."""

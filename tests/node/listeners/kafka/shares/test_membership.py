@@ -7,6 +7,8 @@ from penstock.node.listeners.kafka.shares.membership import SESSION_TIMEOUT_MS, 
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 
 def beat(member_id="m", epoch=0, topics=("t",), connection=1):
     return ShareHeartbeat(member_id, epoch, topics, connection)

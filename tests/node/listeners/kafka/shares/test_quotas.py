@@ -10,6 +10,8 @@ from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.protocol.reasons import Reason
 from tests.node.listeners.kafka.test_expected_codes import Refusing
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("key", sorted(throttling.PAUSE_THEMSELVES))
 async def test_asking_in_vain_does_not_escape_the_quota_of_requests(key, monkeypatch):

@@ -18,6 +18,8 @@ from penstock.node.listeners.kafka.shares.session import (
 )
 from penstock.protocol.limits import MAX_WORKER_NAME
 
+pytestmark = pytest.mark.long
+
 TOPIC = b"t" * 16
 KEY = SessionKey("q", "m", "ada")
 FIRST, SECOND = (TOPIC, 0), (TOPIC, 1)

@@ -30,6 +30,8 @@ from penstock.node.listeners.kafka.shares.settings import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
+pytestmark = pytest.mark.long
+
 PLACE = (b"t" * 16, 0)
 
 
