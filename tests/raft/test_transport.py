@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.node.cluster.peers import consensus_channel
-from penstock.node.network.loop_grpc import channel, dialing
+from penstock.node.network.loop_grpc import dialing
 from penstock.node.services.rpc.addressee_check import at_both_paths
 from penstock.raft import messages, transport
 from penstock.raft.addressee import wrong_addressee
@@ -103,16 +103,16 @@ async def test_streams_use_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("_library", LIBRARIES[1:], indirect=True)  # grpcio has a resolver of its own
-async def test_a_name_whose_first_address_is_silent_is_reached_at_its_second(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_name_whose_first_addresses_are_silent_is_reached_at_its_last(monkeypatch: pytest.MonkeyPatch) -> None:
     connect, silent = dialing.connect, dialing.ResolvedAddress(socket.AF_INET, ("127.0.0.1", 1))
 
-    async def never_to_the_first(target: dialing.ResolvedAddress, timeout_s: float) -> socket.socket:
+    async def never_to_the_silent(target: dialing.ResolvedAddress, timeout_s: float) -> socket.socket:
         if target == silent:
             await asyncio.wait_for(asyncio.Event().wait(), timeout_s)
         return await connect(target, timeout_s)
 
-    monkeypatch.setattr(dialing, "_look_up", lambda at: [silent, silent._replace(address=("127.0.0.1", at[1]))])
-    monkeypatch.setattr(channel, "connect", never_to_the_first)
+    monkeypatch.setattr(dialing, "_look_up", lambda at: [silent, silent, silent._replace(address=("127.0.0.1", at[1]))])
+    monkeypatch.setattr(dialing, "connect", never_to_the_silent)
     async with ends(End(1), End(2)) as (one, two):
         one.transport.set_voters({2: f"localhost:{two.port}"})
         await until(lambda: PeerConnected(2) in one.events)

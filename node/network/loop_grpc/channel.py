@@ -6,6 +6,7 @@ IDLE. The texts of failures are grpcio's, because callers read them. Loop thread
 """
 
 import asyncio
+import contextlib
 import random
 import socket
 import ssl
@@ -20,7 +21,7 @@ from penstock.node.network.addresses import address_of
 from penstock.node.network.http2.connection import GOAWAY, SETTINGS, ConnectionLimits, Http2Connection
 from penstock.node.network.loop_grpc.callers import address_uri
 from penstock.node.network.loop_grpc.calls import ClientCall, Codec
-from penstock.node.network.loop_grpc.dialing import ResolvedAddress, connect, look_up
+from penstock.node.network.loop_grpc.dialing import ResolvedAddress, ended_attempts, look_up
 from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
 from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.network.tls.names import is_valid_for
@@ -190,18 +191,19 @@ class LoopChannel:
             call.fail(Code.UNAVAILABLE, text)
 
     async def _attempt(self, connect_s: float) -> "_ClientConnection":
-        """Try each address in turn. Raises _ConnectError, with the failure of one that answered if there is any."""
+        """Try each address. Raises _ConnectError, with the failure of one that answered if there is any."""
         last_error = ""
-        for target in await self._resolve():
-            try:
-                return await self._greet(await connect(target, connect_s))
-            except OSError as error:
-                last_error = (
-                    last_error
-                    or f"{address_uri(*target.address[:2])}: Failed to connect to remote host: {error.strerror}"
-                )
-            except _ConnectError as error:
-                last_error = f"{address_uri(*target.address[:2])}: {error}"
+        async with contextlib.aclosing(ended_attempts(await self._resolve(), connect_s)) as attempts:
+            async for target, attempt in attempts:
+                try:
+                    return await self._greet(attempt.result())
+                except OSError as error:
+                    last_error = (
+                        last_error
+                        or f"{address_uri(*target.address[:2])}: Failed to connect to remote host: {error.strerror}"
+                    )
+                except _ConnectError as error:
+                    last_error = f"{address_uri(*target.address[:2])}: {error}"
         raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last_error}")
 
     async def _resolve(self) -> list[ResolvedAddress]:

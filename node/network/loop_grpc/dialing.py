@@ -10,7 +10,7 @@ import contextlib
 import errno
 import os
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -19,6 +19,8 @@ from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.address import Address
 
 Connected = TypeVar("Connected")
+NEXT_ADDRESS_S = 0.25
+"""How long an address has to itself before the next one is tried beside it, as RFC 8305 recommends."""
 
 
 class ResolvedAddress(NamedTuple):
@@ -70,6 +72,31 @@ async def connect_by_name(address: Address, connect_to: Callable[[str, int], Awa
         except OSError as error:
             errors.append(error)
     raise min(errors, key=lambda error: isinstance(error, ConnectionRefusedError))
+
+
+async def ended_attempts(
+    targets: Sequence[ResolvedAddress], timeout_s: float
+) -> AsyncGenerator[tuple[ResolvedAddress, asyncio.Task[socket.socket]]]:
+    """Call `connect` for each address, and yield each attempt when it has ended. The caller closes the generator.
+
+    The next attempt begins when one has ended or after NEXT_ADDRESS_S, so silent addresses hold up the others little.
+    """
+    untried, attempts = list(targets), dict[asyncio.Task[socket.socket], ResolvedAddress]()
+    try:
+        while untried or attempts:
+            if untried:
+                target = untried.pop(0)
+                attempts[asyncio.create_task(connect(target, timeout_s))] = target
+            patience_s = NEXT_ADDRESS_S if untried else None
+            await asyncio.wait(attempts, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in [attempt for attempt in attempts if attempt.done()]:
+                yield attempts.pop(attempt), attempt
+    finally:
+        for attempt in attempts:
+            if not attempt.cancel() and not attempt.cancelled() and attempt.exception() is None:
+                attempt.result().close()
+        if attempts:
+            await asyncio.wait(attempts)
 
 
 async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:
