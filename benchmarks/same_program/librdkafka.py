@@ -66,10 +66,18 @@ def transact(work: Work, *, producers: int = 1) -> Done:
         ids = [f"{work.name}-{number}" for number in range(producers)]
         clients = [stack.enter_context(_producer(work, {"transactional.id": own})) for own in ids]
         list(pool.map(lambda producer: producer.init_transactions(TIMEOUT_S), clients))
-        list(pool.map(lambda producer: _transactions(producer, work.topic, 1), clients))
+        list(pool.map(lambda producer: _transactions(producer, work, 1), clients))
         began = time.perf_counter()
-        list(pool.map(lambda producer: _transactions(producer, work.topic, each), clients))
+        list(pool.map(lambda producer: _transactions(producer, work, each), clients))
         return Done(each * producers, time.perf_counter() - began)
+
+
+def check_transactions(work: Work, *, producers: int = 1) -> None:
+    """Raise TurnError unless the topic has exactly the records of a turn of `transact`, committed."""
+    expected = (max(1, work.count // producers) + 1) * producers * TRANSACTION_RECORDS
+    found = sum(message.value() == _value_of(work) for message in committed_records(work))
+    if found != expected:
+        raise TurnError(f"{found} records are committed instead of {expected}")
 
 
 def consume(work: Work) -> Done:
@@ -168,11 +176,17 @@ def _flush(producer: Producer) -> None:
         raise TurnError(f"{left} records were not acknowledged within {TIMEOUT_S:g} s")
 
 
-def _transactions(producer: Producer, topic: str, count: int) -> None:
+def _value_of(work: Work) -> bytes:
+    """Return a value that tells the records of a turn from those of the others in its topic."""
+    return work.name.encode().ljust(len(SMALL_VALUE))
+
+
+def _transactions(producer: Producer, work: Work, count: int) -> None:
+    value = _value_of(work)
     for _ in range(count):
         producer.begin_transaction()
         for key in range(TRANSACTION_RECORDS):
-            producer.produce(topic, SMALL_VALUE, b"%d" % key)
+            producer.produce(work.topic, value, b"%d" % key)
         producer.commit_transaction(TIMEOUT_S)
 
 

@@ -117,7 +117,14 @@ ROWS = (
         "librdkafka, transactions of ten records, eight producers",
         _python(librdkafka.transact, producers=8),
         80,
+        check=partial(librdkafka.check_transactions, producers=8),
         warm_turns=6,
     ),
-    Row("rdkafka-transactions", "librdkafka, the same with one producer", _python(librdkafka.transact), 15),
+    Row(
+        "rdkafka-transactions",
+        "librdkafka, the same with one producer",
+        _python(librdkafka.transact),
+        15,
+        check=librdkafka.check_transactions,
+    ),
 )

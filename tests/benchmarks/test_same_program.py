@@ -177,7 +177,7 @@ def test_a_turn_whose_records_are_missing_fails_alone_and_leaves_no_topic(monkey
 
 
 def test_a_short_run_on_penstock_stores_its_rows_and_leaves_nothing_else(tmp_path):
-    rows, out = ["rdkafka-1k", "rdkafka-commit-each"], tmp_path / "results.json"
+    rows, out = ["rdkafka-1k", "rdkafka-commit-each", "rdkafka-transactions-8"], tmp_path / "results.json"
     options = f"--systems penstock --rows {','.join(rows)} --rounds 1 --scale 0.02 --folder {tmp_path} --out {out}"
     command = [sys.executable, "-m", "benchmarks.same_program", *options.split()]
     ran = subprocess.run(command, cwd=HERE.parent, capture_output=True, text=True, timeout=300, check=False)
