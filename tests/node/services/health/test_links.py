@@ -69,11 +69,11 @@ MUTANTS = [
         test_a_node_that_connects_to_nobody_is_the_one_at_fault,
         links,
         "link_problems",
-        "counts[caller] > counts[callee]",
+        "links_of_node[link.caller] > links_of_node[link.callee]",
         "False",
     ),
     SourceMutant(
-        test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run, links, "with_links", " in named", " in ()"
+        test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run, links, "with_links", " in named_nodes", " in ()"
     ),
 ]
 
