@@ -1,11 +1,21 @@
-"""Reads the records that a queue delivers: fetches batches from the partition's leader, and splits them.
+"""Reads the records that a queue delivers: fetches batches from the partition's leader, and splits them into records.
 
-A "strict" read returns no batch above its size limit; others return at least one. Loop thread only.
+A batch may be far larger than a read has asked for, above all once it is decompressed. To bound the memory of a node,
+there are two kinds of read:
+
+- A *tail read* waits for new records at the end of a log. Every partition may have one at the same time, so a tail
+  read stays small: it stops before a batch that is above its `max_bytes`, or that expands to more than AT_ONCE_BYTES.
+  The reads that only ask where a log starts and ends are of this kind too.
+- A *backlog read* fetches records that are known to be there, such as the batch that a tail read has left. It accepts
+  a batch of any size, so only a few backlog reads run at a time.
+
+Loop thread only.
 """
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from enum import Enum, auto
 
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.internal.v1.data_pb2 import StoredBatch
@@ -20,19 +30,33 @@ from penstock.protocol.transcoding import PIECE_RECORDS
 
 KEPT_RECORDS = 20_000
 KEPT_BYTES = 8 * 1024 * 1024
-"""A read ends with the record that exceeds one of these, also within a batch."""
-STRICT_BYTES = 256 * 1024
-"""Replaces KEPT_BYTES for reads at the end of a log, since every partition may have such a read."""
+"""A read ends with the record that reaches one of these limits, even in the middle of a batch."""
+TAIL_KEPT_BYTES = 256 * 1024
+"""Takes the place of KEPT_BYTES in a tail read."""
 RECORDS_BYTES = 256 * 1024
-UNBOUNDED_READS = 4
-"""The limit on concurrent reads that return at least one batch of any size. Per leader, as one may hang.
+"""How many bytes of batches `QueueSourceReader.records` asks for."""
+BACKLOG_READS_PER_LEADER = 4
+"""The limit on concurrent backlog reads. Each leader has its own, so that a leader that hangs holds up no other.
 
-Topics have shares of it, since the reads of one may hang too: in its tier, or on a damaged disk.
+A topic gets only a share of the limit, because its reads may hang too: in its tier, or on a damaged disk.
 """
 
 
+class _Kept(Enum):
+    """How much of a batch a read has kept."""
+
+    ALL = auto()
+    PART = auto()
+    """The read has reached its limits within the batch."""
+    NOTHING = auto()
+    """The batch expands too much for a tail read."""
+
+
 class QueueSourceReader:
-    """The reader of all queues of a node. `ask` asks a partition's leader once. Methods raise PenstockError."""
+    """The reader of all queues of a node. Its methods raise PenstockError, and do not retry.
+
+    `ask` sends one request to a partition's leader. `leader_of` returns the leader of a topic's partition.
+    """
 
     def __init__(
         self,
@@ -41,12 +65,12 @@ class QueueSourceReader:
     ) -> None:
         self.ask = ask
         self._leader_of = leader_of
-        self._large = asyncio.Lock()
+        self._large_batch_lock = asyncio.Lock()
         """Held while a large batch is decompressed and split, which may take 128 MiB."""
-        self._unbounded: dict[int, SharedSlots] = defaultdict(lambda: SharedSlots(UNBOUNDED_READS))
+        self._slots_by_leader: dict[int, SharedSlots] = defaultdict(lambda: SharedSlots(BACKLOG_READS_PER_LEADER))
 
     async def read(self, read: QueueRead) -> ReadResult:
-        """Make a read that the core has planned."""
+        """Make a read that the queue's `ReadPlanner` has planned."""
         request = pb.QueueReadRequest(
             topic_id=read.partition.topic_id,
             partition=read.partition.index,
@@ -57,93 +81,122 @@ class QueueSourceReader:
             known_start=read.known_start,
             known_end=read.known_end,
             peek=read.peeks,
-            is_strict=not read.is_backlog,
-            asks_again=read.is_backlog,
         )
-        return await self._read(request)
+        if read.is_backlog:
+            request.asks_again = True  # the planner repeats an empty read, so the leader need not wait for its tier
+            return await self._read_backlog(request)
+        return await self._read_tail(request)
 
     async def records(self, topic_id: bytes, partition: int, offset: int, *, restoring: bool = False) -> ReadResult:
-        """Return some records from an offset on, or from the log start if that is higher."""
+        """Return some records from an offset on, or from the log start if that is higher.
+
+        This is a backlog read that waits for records in a tier. With `restoring`, the topic may be in a restore.
+        """
         request = pb.QueueReadRequest(topic_id=topic_id, partition=partition, offset=offset, max_bytes=RECORDS_BYTES)
         request.while_restoring = restoring
-        return await self._read(request)
+        return await self._read_backlog(request)
 
-    async def _read(self, request: pb.QueueReadRequest) -> ReadResult:
-        if request.is_strict:
-            return await self._read_now(request)
-        async with self._unbounded[self._leader_of(request.topic_id, request.partition)].slot(request.topic_id):
-            return await self._read_now(request)
+    async def _read_tail(self, request: pb.QueueReadRequest) -> ReadResult:
+        request.is_strict = True  # the leader sends no batch above `max_bytes`
+        return await self._fetch(request, is_backlog=False)
 
-    async def _read_now(self, request: pb.QueueReadRequest) -> ReadResult:
+    async def _read_backlog(self, request: pb.QueueReadRequest) -> ReadResult:
+        slots = self._slots_by_leader[self._leader_of(request.topic_id, request.partition)]
+        async with slots.slot(request.topic_id):
+            return await self._fetch(request, is_backlog=True)
+
+    async def _fetch(self, request: pb.QueueReadRequest, *, is_backlog: bool) -> ReadResult:
+        """Ask the leader, and keep the records of its batches until the read reaches a limit."""
         response = await self.ask(request)
         first_offset = max(request.offset, response.log_start_offset)
-        kept = _KeptContents(STRICT_BYTES if request.is_strict else KEPT_BYTES)
+        records = _KeptRecords(first_offset, KEPT_BYTES if is_backlog else TAIL_KEPT_BYTES)
         next_offset, last_epoch = -1, NO_EPOCH
         for batch in response.batches:
-            is_whole = not batch.batch or await self._split(batch, first_offset, kept, is_strict=request.is_strict)
-            if is_whole is None:
+            kept = await self._keep_batch(batch, records, is_backlog=is_backlog)
+            if kept is _Kept.NOTHING:
                 break
-            next_offset = batch.last_offset + 1 if is_whole else kept.contents[-1].offset + 1
-            last_epoch = batch.leader_epoch
-            if kept.is_full:
+            last_offset = batch.last_offset if kept is _Kept.ALL else records.contents[-1].offset
+            next_offset, last_epoch = last_offset + 1, batch.leader_epoch
+            if records.is_full:
                 break
         peeked_ms = response.peeked_append_time_ms if response.HasField("peeked_append_time_ms") else None
-        ends = response.log_start_offset, response.last_stable_offset
-        return ReadResult(*ends, kept.contents, next_offset, last_epoch, peeked_ms, response.high_watermark)
+        return ReadResult(
+            log_start_offset=response.log_start_offset,
+            end_offset=response.last_stable_offset,
+            contents=records.contents,
+            next_offset=next_offset,
+            last_epoch=last_epoch,
+            peeked_append_time_ms=peeked_ms,
+            high_watermark=response.high_watermark,
+        )
 
-    async def _split(
-        self, batch: StoredBatch, first_offset: int, kept: "_KeptContents", *, is_strict: bool
-    ) -> bool | None:
-        """Keep a batch's records. Return whether all fit, or None if it expands too much for a strict read.
-
-        An unreadable batch gets a placeholder at the batch's last offset.
-        """
+    async def _keep_batch(self, batch: StoredBatch, records: "_KeptRecords", *, is_backlog: bool) -> _Kept:
+        """Add a batch's records to `records`. A placeholder stands for what is not readable, so the queue goes on."""
+        if not batch.batch:  # the leader sends no payload for a batch without records
+            return _Kept.ALL
         try:
             splitter = BatchSplitter(batch)
-            try:
-                data = splitter.decompress(AT_ONCE_BYTES)
-            except InvalidBatchError:
-                if is_strict:
-                    return None
-                async with self._large:
-                    return await kept.take(splitter, await in_thread(Work.CONVERT, splitter.decompress), first_offset)
-            return await kept.take(splitter, data, first_offset)
+            if (data := _decompress_if_small(splitter)) is not None:
+                return await records.add_batch(splitter, data)
+            if not is_backlog:
+                return _Kept.NOTHING
+            async with self._large_batch_lock:
+                return await records.add_batch(splitter, await in_thread(Work.CONVERT, splitter.decompress))
         except InvalidBatchError as error:
-            if not kept.contents or kept.contents[-1].offset < batch.last_offset:
-                text = f"the batch of offsets {batch.base_offset} to {batch.last_offset} is not readable: {error}"
-                kept.contents.append(without_content(batch, batch.last_offset, text))
-            return True
+            records.add_placeholder(batch, error)
+            return _Kept.ALL
 
 
-class _KeptContents:
-    """The records of one read, up to its limits."""
+def _decompress_if_small(splitter: BatchSplitter) -> bytes | None:
+    """Return the bytes of a batch's records, or None if there are too many to decompress them on the event loop.
 
-    def __init__(self, most_bytes: int) -> None:
-        self._most_bytes = most_bytes
+    Damaged compression also gives None, because it raises the same error. Only an attempt without this limit tells.
+    """
+    try:
+        return splitter.decompress(AT_ONCE_BYTES)
+    except InvalidBatchError:
+        return None
+
+
+class _KeptRecords:
+    """The records that one read returns: those from `first_offset` on, up to KEPT_RECORDS and `max_bytes`."""
+
+    def __init__(self, first_offset: int, max_bytes: int) -> None:
         self.contents: list[JobContent] = []
+        self._first_offset = first_offset
+        self._max_bytes = max_bytes
         self._bytes = 0
         self._records_since_yield = 0
 
     @property
     def is_full(self) -> bool:
-        return len(self.contents) >= KEPT_RECORDS or self._bytes >= self._most_bytes
+        """Whether the read has reached one of its limits."""
+        return len(self.contents) >= KEPT_RECORDS or self._bytes >= self._max_bytes
 
-    async def take(self, splitter: BatchSplitter, data: bytes, first: int) -> bool:
-        """Keep the batch's records from offset `first` on. Return False if not all of them fit."""
-        for piece in splitter.pieces(data, first):
-            size = sum(content.size for content in piece)
-            if self._bytes + size < self._most_bytes and len(self.contents) < KEPT_RECORDS:
-                self.contents += piece
-                self._bytes += size
-            elif not self._take_some(piece):
-                return False
-            self._records_since_yield += len(piece) or PIECE_RECORDS
+    async def add_batch(self, splitter: BatchSplitter, data: bytes) -> _Kept:
+        """Add the records of a decompressed batch as far as they fit. Other tasks may run between its pieces."""
+        for piece in splitter.pieces(data, self._first_offset):
+            if not self._add_piece(piece):
+                return _Kept.PART
+            self._records_since_yield += len(piece) or PIECE_RECORDS  # a piece that was skipped was decoded too
             if self._records_since_yield >= PIECE_RECORDS:
                 self._records_since_yield = 0
                 await asyncio.sleep(0)
-        return True
+        return _Kept.ALL
 
-    def _take_some(self, piece: list[JobContent]) -> bool:
+    def add_placeholder(self, batch: StoredBatch, error: InvalidBatchError) -> None:
+        """Add a job without content at the last offset of an unreadable batch, unless a record has that offset."""
+        if not self.contents or self.contents[-1].offset < batch.last_offset:
+            text = f"the batch of offsets {batch.base_offset} to {batch.last_offset} is not readable: {error}"
+            self.contents.append(without_content(batch, batch.last_offset, text))
+
+    def _add_piece(self, piece: list[JobContent]) -> bool:
+        """Add records as far as they fit, and return whether all did. A piece may go beyond KEPT_RECORDS as a whole."""
+        size = sum(content.size for content in piece)
+        if self._bytes + size < self._max_bytes and len(self.contents) < KEPT_RECORDS:
+            self.contents += piece
+            self._bytes += size
+            return True
         for content in piece:
             if self.is_full:
                 return False

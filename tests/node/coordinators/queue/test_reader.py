@@ -223,7 +223,7 @@ async def test_a_topic_whose_reads_hang_holds_up_no_other_topic_of_its_leader():
     own = QueueSourceReader(ask)
     reads = [asyncio.create_task(own.records(topic, 0, 0)) for topic in [b"ads"] * 50 + [b"shop"]]
     await asyncio.sleep(0)
-    assert asked == [b"ads"] * reader.UNBOUNDED_READS + [b"shop"]
+    assert asked == [b"ads"] * reader.BACKLOG_READS_PER_LEADER + [b"shop"]
     assert (await reads[-1]).end_offset == 7
     for task in reads:
         task.cancel()
