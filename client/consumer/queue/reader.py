@@ -8,8 +8,9 @@ Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Ta
 timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
 waits only briefly. Cancelling a poll loses nothing: a job is given out, or goes back untouched.
 
-A worker of several queues *watches* those that are idle, in a third task. That call leases nothing, and only ends when
-there are jobs. So it may wait for long and be cancelled, and a worker that freezes meanwhile holds up no job.
+A *watch* is a Take with `TakeRequest.watch`: it leases nothing, and is answered when there may be jobs. So it may wait
+for long and be cancelled, and a worker that freezes meanwhile holds up no job. A worker of several queues sends watches
+for its idle queues, in a third task.
 """
 
 import asyncio
@@ -60,7 +61,7 @@ JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
 TAKE_WAIT_MS = 1_000
 """How long a Take waits for jobs. An idle worker may need this long to stop."""
 WATCH_MS = 30_000
-"""How long a watch waits."""
+"""How long a watch waits for jobs."""
 TAKE_TIMEOUT_MS = 5_000
 """The timeout of a Take, in addition to its wait for jobs."""
 SETTLE_TIMEOUTS_MS = (1_000, 5_000)
@@ -160,15 +161,16 @@ class QueueReader:
         self._polls: dict[_Poll, None] = {}
         self._flushes = 0
         """How many flushes are under way."""
-        self._watchers: list[asyncio.Future[None]] = []
+        self._waiters: list[asyncio.Future[None]] = []
+        """A future for each poll or flush that is in `_wait_for_change`."""
         self._preparing: asyncio.Task[None] | None = None
         self._taking: asyncio.Task[None] | None = None
         self._settling: asyncio.Task[None] | None = None
         self._take_waits = False
         """The Take in flight may wait for jobs, so settlements do not wait for the next one."""
-        self._watching: asyncio.Task[None] | None = None
-        self._can_watch = False
-        """The nodes that gave the last answer know watches."""
+        self._watch_task: asyncio.Task[None] | None = None
+        self._is_watch_supported = False
+        """The nodes that answered the last Take support watches. Older nodes would lease jobs to a watch."""
         self._is_idle = False
         """`poll_idly` has waited for TAKE_WAIT_MS, and has got neither a job nor an error."""
         self._has_stopped = False
@@ -200,7 +202,7 @@ class QueueReader:
             _LOG.warning(text, self.config.queue)
         self.take_by_hand()
         self._is_closed = True
-        self._notify()
+        self._wake_waiters()
         since_ms = self._coordinator.failing_since_ms
         # The time that was already spent on a failing coordinator counts against the timeout.
         waited_ms = self._timeout_ms if self._waited_in_vain else 0 if since_ms is None else self.now_ms() - since_ms
@@ -214,18 +216,18 @@ class QueueReader:
         """End the tasks and the timer."""
         self._is_closed, self._resume_ms = True, NEVER_MS
         self._separation.leave(self._source)
-        tasks = self._preparing, self._taking, self._settling, self._watching
+        tasks = self._preparing, self._taking, self._settling, self._watch_task
         await end_tasks([task for task in tasks if task is not None])
         await self._coordinator.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._notify()
+        self._wake_waiters()
 
     def _start_afresh(self, _: PenstockError) -> None:
         self._owner, self._fitted, self._queue_id = self._session.unique(), None, 0
         self.return_unstarted()
         self._on_lost(self.core.forget())
-        self._notify()
+        self._wake_waiters()
 
     def return_unstarted(self) -> None:
         """Put back all jobs that are not started."""
@@ -248,21 +250,21 @@ class QueueReader:
         return self._separation.turn is self._source
 
     async def poll_idly(self, max_jobs: int, timeout_s: float) -> list[Record[Any, Any]] | None:
-        """Like `poll`, but after one timeout of TAKE_WAIT_MS in vain, it only watches, and returns no jobs.
+        """Like `poll`, but once a poll has waited TAKE_WAIT_MS in vain, the next sends a watch and returns no jobs.
 
         Jobs that were put back come first. Returns None if the queue has neither answered nor failed in time.
         """
         poll = _Poll(max_jobs, self.now_ms(), int(1000 * timeout_s))
-        if not await self._until(self._has_put_back, poll.until_ms + ANSWER_MS):
+        if not await self._wait_until(self._has_put_back, poll.until_ms + ANSWER_MS):
             return None
         is_long = 1000 * timeout_s >= TAKE_WAIT_MS
         if is_long and self._is_idle:
-            await self._until(lambda: self._taking is None or self._has_stopped, poll.until_ms)
+            await self._wait_until(lambda: self._taking is None or self._has_stopped, poll.until_ms)
         if self._has_stopped:
             return []
-        if is_long and self._is_idle and self._may_watch():
-            self._watching = spawn(self._watch())
-            await asyncio.wait([self._watching])
+        if is_long and self._is_idle and self._should_only_watch():
+            self._watch_task = spawn(self._send_watch())
+            await asyncio.wait([self._watch_task])
             return []
         self._is_idle = is_long
         if jobs := await self._poll(poll, max_jobs):
@@ -278,12 +280,13 @@ class QueueReader:
         self.plan()
         return self._has_stopped
 
-    def _may_watch(self) -> bool:
+    def _should_only_watch(self) -> bool:
+        """Return whether a watch can replace the next Take: nothing has failed, and the reader has no work."""
         is_failing = self._error is not None or self._coordinator.failing_since_ms is not None
         is_active = self._taking is not None or self.core.held or self._separation.is_alert
-        return self._can_watch and self.is_fit and not (is_failing or is_active)
+        return self._is_watch_supported and self.is_fit and not (is_failing or is_active)
 
-    async def _watch(self) -> None:
+    async def _send_watch(self) -> None:
         """Wait until the queue may have jobs. The reader stays idle only if the whole time passes without any."""
         request, sent_ms, self._is_idle = self._request(WATCH_MS), self.now_ms(), False
         request.watch = True
@@ -296,8 +299,8 @@ class QueueReader:
     def end_watch(self) -> None:
         """End a watch at once, if there is one. The next poll takes jobs."""
         self._is_idle = False
-        if self._watching is not None:
-            self._watching.cancel()
+        if self._watch_task is not None:
+            self._watch_task.cancel()
 
     def attend(self) -> None:
         """Stay among the queue's workers while taking no jobs. Call it every second or so."""
@@ -310,7 +313,7 @@ class QueueReader:
         self.end_watch()
         for poll in self._polls:
             poll.until_ms, poll.is_answered = self.now_ms(), True
-        self._notify()
+        self._wake_waiters()
 
     def on_fenced(self, addresses: Iterable[str]) -> None:
         """Note that the cluster has given up these nodes. A watch might wait for one of them in vain."""
@@ -342,7 +345,7 @@ class QueueReader:
         try:
             self.plan()
             least_take_wait_ms = 0 if self._waited_in_vain else TAKE_WAIT_MS + ANSWER_MS
-            await self._until(lambda: self._taking is None, max(until_ms, self.now_ms() + least_take_wait_ms))
+            await self._wait_until(lambda: self._taking is None, max(until_ms, self.now_ms() + least_take_wait_ms))
         finally:
             self._flushes -= 1
         self.return_unstarted()
@@ -388,7 +391,7 @@ class QueueReader:
             self._polls[poll] = None
             try:
                 self.plan()
-                await self._change(poll.until_ms if now_ms < poll.until_ms else end_ms)
+                await self._wait_for_change(poll.until_ms if now_ms < poll.until_ms else end_ms)
             finally:
                 del self._polls[poll]
 
@@ -409,7 +412,7 @@ class QueueReader:
 
     def _fetch_schema(self, schema_id: int) -> None:
         if self._decoding is not None:
-            self._decoding.fetch(schema_id, self._notify)
+            self._decoding.fetch(schema_id, self._wake_waiters)
 
     def _check_reader(self) -> None:
         if self._is_closed:
@@ -520,7 +523,7 @@ class QueueReader:
         self._flushes += 1
         try:
             self.plan()
-            is_answered = await self._until(partial(self.core.is_answered, number), self.now_ms() + timeout_ms)
+            is_answered = await self._wait_until(partial(self.core.is_answered, number), self.now_ms() + timeout_ms)
         finally:
             self._flushes -= 1
         refusal, self._refusal = self._refusal, None
@@ -599,7 +602,7 @@ class QueueReader:
         return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
 
     def _on_jobs(self) -> None:
-        self._notify()
+        self._wake_waiters()
         if self._handlers is not None:
             self._handlers.on_jobs()
 
@@ -616,7 +619,7 @@ class QueueReader:
             self._preparing = None
         else:
             self._taking, self._take_waits, self._source.ask = None, False, None
-        self._notify()
+        self._wake_waiters()
         if task.cancelled():  # asyncio.run cancels all tasks at its end: start another only on demand
             self.core.on_failure(sent)
             if not (self._flushes or self._handlers):
@@ -663,7 +666,7 @@ class QueueReader:
         sent_ms = self.now_ms()
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + (0 if sent else wait_ms))
         self._on_results(sent, response.results, sent_ms)
-        self._can_watch = response.can_watch
+        self._is_watch_supported = response.can_watch
         await self._note_settings(response)
         if response.suspect and response.jobs and self._source.style is Style.BY_HAND:
             self._source.may_pass = await self._may_pass(response.jobs[0], response.max_deliveries)
@@ -762,40 +765,40 @@ class QueueReader:
 
     # -- waiting
 
-    async def _until(self, condition: Callable[[], bool], until_ms: int) -> bool:
+    async def _wait_until(self, condition: Callable[[], bool], until_ms: int) -> bool:
         while not condition():
             if self._resume_ms == NEVER_MS or self.now_ms() >= until_ms:
                 return False
-            await self._change(until_ms)
+            await self._wait_for_change(until_ms)
         return True
 
-    async def _change(self, until_ms: int) -> None:
-        """Wait until a call has ended, but not beyond this time."""
+    async def _wait_for_change(self, until_ms: int) -> None:
+        """Wait for `_wake_waiters`, as at the end of a call, but not beyond this time or for more than TIMER_MS."""
         loop = self._session.loop
-        watcher: asyncio.Future[None] = loop.create_future()
-        self._watchers.append(watcher)
+        waiter: asyncio.Future[None] = loop.create_future()
+        self._waiters.append(waiter)
         now_ms = self.now_ms()
-        timer = loop.call_later(min(until_ms - now_ms, TIMER_MS) / 1000, _wake, watcher)
+        timer = loop.call_later(min(until_ms - now_ms, TIMER_MS) / 1000, _wake, waiter)
         try:
-            await watcher
+            await waiter
         finally:
             timer.cancel()
             with contextlib.suppress(ValueError):
-                self._watchers.remove(watcher)
+                self._waiters.remove(waiter)
 
-    def _notify(self) -> None:
-        watchers, self._watchers = self._watchers, []
-        for watcher in watchers:
-            _wake(watcher)
+    def _wake_waiters(self) -> None:
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            _wake(waiter)
 
 
 def _each(given: object) -> Iterable[object]:
     return given if isinstance(given, Iterable) and not isinstance(given, Record | str | bytes) else (given,)
 
 
-def _wake(watcher: "asyncio.Future[None]") -> None:
-    if not watcher.done():
-        watcher.set_result(None)
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 def _fill(messages: Any, settlements: Iterable[Settlement]) -> None:
