@@ -4,7 +4,7 @@ A transaction is one producer id in one epoch. Its participants are partitions, 
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple, Protocol
 
@@ -62,11 +62,3 @@ class TransactionRegistrar(Protocol):
     def abort(self, transaction: TransactionKey, participant: Participant, cause: str) -> None:
         """Ask for the abort of a transaction that is not decided (rule 42). Repeated until a coordinator has it."""
         ...
-
-
-EndParticipant = Callable[[TransactionKey, Participant, bool], Awaitable[None]]
-"""Ends a transaction in a participant on this node; True: committed.
-
-Returns when the participant's committed log shows the end, or shows nothing to end (rule 36). Raises PenstockError, for
-example NOT_LEADER. May be repeated.
-"""

@@ -50,6 +50,7 @@ from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
 
 PROCESS_LOG = logging.getLogger("penstock.node.partitions.cleanup.compaction_process")
+"""Nothing logs here. The name stays because released loggers keep their names: see tests/released/loggers.txt."""
 Found = TypeVar("Found")
 LOG = logging.getLogger("penstock.node.partitions.cleanup.log_compactor")
 
