@@ -10,6 +10,7 @@ connection to each peer is kept open after its probe, to see whether it lasts.
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from typing import Any
 
 import grpc
@@ -26,6 +27,21 @@ PADDING = bytes(10_000)
 ChannelTo = Callable[[int], grpc.aio.Channel | None]
 
 
+@dataclass(slots=True)
+class _HeldChannel:
+    """The channel of an earlier probe, which is kept open to see whether its connection lasts."""
+
+    channel: grpc.aio.Channel
+    since_ms: int
+    closed_ms: int | None = None
+    """When the connection was first found closed."""
+
+    def check(self, now_ms: int) -> None:
+        """Note the time if the connection has closed since the last check."""
+        if self.closed_ms is None and self.channel.get_state() is not grpc.ChannelConnectivity.READY:
+            self.closed_ms = now_ms
+
+
 class LinkProber(services.LinkServiceServicer):
     """The sender and receiver of probes, which feeds the link table. The broker calls `tick`.
 
@@ -38,8 +54,7 @@ class LinkProber(services.LinkServiceServicer):
         self._connected = connected
         self._watched: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """For each peer, the task that probes it, and the event that triggers an immediate probe."""
-        self._held: dict[int, tuple[grpc.aio.Channel, int]] = {}
-        """The channel of an earlier probe of each peer, and since when it is held."""
+        self._held: dict[int, _HeldChannel] = {}  # by peer
         self._is_unfit = False
 
     def tick(self, peers: Collection[int], verdict: Verdict, now_ms: int) -> None:
@@ -50,6 +65,9 @@ class LinkProber(services.LinkServiceServicer):
         for peer in sorted(peer for peer in peers if peer not in self._watched):
             hurry = asyncio.Event()
             self._watched[peer] = (asyncio.create_task(self._watch(peer, hurry)), hurry)
+        if self.table.probes_rarely:  # the next probe would come too late to tell whether a connection has lasted
+            for held in self._held.values():
+                held.check(now_ms)
         was_unfit, self._is_unfit = self._is_unfit, bool(verdict.why)
         if self._is_unfit and not was_unfit:  # until they know, the others may give way to this node
             for _, hurry in self._watched.values():
@@ -75,7 +93,7 @@ class LinkProber(services.LinkServiceServicer):
             await self._keep_probing(peer, hurry)
         finally:
             if peer in self._held:
-                await self._held.pop(peer)[0].close()
+                await self._held.pop(peer).channel.close()
 
     async def _keep_probing(self, peer: int, hurry: asyncio.Event) -> None:
         failure = ""
@@ -125,12 +143,13 @@ class LinkProber(services.LinkServiceServicer):
     def _hold(self, peer: int, channel: grpc.aio.Channel) -> grpc.aio.Channel | None:
         """Hold a successful probe's channel, unless an earlier one is still held. Return the channel to close."""
         now_ms = monotonic_ms()
-        held, since_ms = self._held.get(peer, (None, now_ms))
-        is_open = held is not None and held.get_state() is grpc.ChannelConnectivity.READY
-        if held is not None and self.table.on_held(peer, since_ms, now_ms, is_open=is_open):
-            return channel
-        self._held[peer] = (channel, now_ms)
-        return held
+        if (held := self._held.get(peer)) is not None:
+            held.check(now_ms)
+            open_for_ms = (now_ms if held.closed_ms is None else held.closed_ms) - held.since_ms
+            if self.table.on_held(peer, held.since_ms, open_for_ms, now_ms, is_open=held.closed_ms is None):
+                return channel
+        self._held[peer] = _HeldChannel(channel, now_ms)
+        return None if held is None else held.channel
 
     async def _exchange(self, channel: grpc.aio.Channel, peer: int, padding: bytes, deadline_ms: int) -> None:
         request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=padding)

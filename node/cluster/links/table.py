@@ -31,6 +31,8 @@ UNFIT_WEIGHT = 1_000_000_000
 WHY_CHARACTERS = 300
 DRIFT_PERCENT = 1
 """How much slower than this node's monotonic clock that of another node may run."""
+FEW_PEERS = 8
+"""With more peers than this, a node probes each of them less often."""
 LASTING_TIMEOUTS = 3
 """A connection counts as lasting once it has been open for this many session timeouts."""
 BREAKS = 3
@@ -102,7 +104,12 @@ class LinkTable:
     def interval_ms(self) -> int:
         """The pause between probes of a working link. It grows with the cluster, to bound a node's probe rate."""
         # Two thirds of the timeout with up to 8 peers. With more, a node sends 12 probes per timeout in all.
-        return self.timeout_ms * max(8, len(self._peers)) // 12
+        return self.timeout_ms * max(FEW_PEERS, len(self._peers)) // 12
+
+    @property
+    def probes_rarely(self) -> bool:
+        """Whether the cluster is so large that the pause between probes has grown."""
+        return len(self._peers) > FEW_PEERS
 
     @property
     def _round_ms(self) -> int:
@@ -133,14 +140,15 @@ class LinkTable:
             if node in self._peers and (node not in self._reports or self._reports[node][0] <= made_ms):
                 self._reports[node] = (made_ms, report)
 
-    def on_held(self, peer: int, since_ms: int, now_ms: int, *, is_open: bool) -> bool:
+    def on_held(self, peer: int, since_ms: int, open_for_ms: int, now_ms: int, *, is_open: bool) -> bool:
         """Note whether the held connection is still open after a successful probe. Return whether to keep holding it.
 
+        The connection is held since `since_ms`, and was open for at most `open_for_ms`.
         A break counts only if both nodes have been running all the time, which the peer's latest report shows.
         """
         breaks = self._breaks.pop(peer, 0)
         lasting_ms = LASTING_TIMEOUTS * self.timeout_ms * (2 if breaks >= BREAKS else 1)
-        if peer not in self._reports or now_ms - since_ms >= lasting_ms:
+        if peer not in self._reports or open_for_ms >= lasting_ms:
             return False
         made_ms, report = self._reports[peer]
         if max(made_ms - report.running_ms, self._own(now_ms).first_ms) > since_ms:

@@ -27,6 +27,8 @@ class Nodes:
 
     def __init__(self, count=3):
         self.ids = set(range(1, count + 1))
+        self.absent = set()
+        """Further nodes of the cluster, which do not run. They make probes rarer, and cost little to simulate."""
         self.scheduler = Scheduler(1)
         self.network = Network(self.scheduler, self.scheduler.rng("network"))
         self.loops, self.probers = {}, {}
@@ -40,6 +42,8 @@ class Nodes:
 
     async def _serve(self, node, *, is_older):
         def dial(peer):
+            if peer in self.absent:
+                return None
             return SimChannel(self.network, f"n{node}", f"n{peer}:9093", CHANNEL_OPTIONS)
 
         prober = self.probers[node] = LinkProber(LinkTable(node, 3_000, monotonic_ms()), dial)
@@ -49,7 +53,7 @@ class Nodes:
         server.add_insecure_port("0.0.0.0:9093")
         await server.start()
         while True:
-            prober.tick(() if is_older else self.ids - {node}, FIT, monotonic_ms())
+            prober.tick(() if is_older else (self.ids | self.absent) - {node}, FIT, monotonic_ms())
             await asyncio.sleep(STEP_S)
 
     def reset(self, connections=None):
@@ -57,6 +61,16 @@ class Nodes:
         for connection in self.network.connections("n2", "n1") if connections is None else connections:
             for end in (connection.dialed, connection.served):
                 connection.ended(end, "connection reset")
+
+    def proxy(self, age_s):
+        """Return a fault that ends the connections from 2 to 1 when they reach this age."""
+        born = {}
+
+        def end_old_ones():
+            now, connections = self.scheduler.now, self.network.connections("n2", "n1")
+            self.reset([one for one in connections if now - born.setdefault(one, now) >= age_s])
+
+        return end_old_ones
 
     def run(self, seconds, fault=lambda: None, every_s=STEP_S):
         """Return each set of nodes that node 3 has doubted meanwhile."""
@@ -99,14 +113,21 @@ def test_rule_69_a_link_whose_connections_never_last_is_broken(nodes, every_s):
 
 @pytest.mark.parametrize(("age_s", "broken"), [(5, BROKEN), (15, []), (60, [])])
 def test_a_proxy_may_end_connections_but_not_young_ones(nodes, age_s, broken):
-    born = {}
-
-    def end_old_ones():
-        now = nodes.scheduler.now
-        nodes.reset([one for one in nodes.network.connections("n2", "n1") if now - born.setdefault(one, now) >= age_s])
-
-    assert nodes.run(130, end_old_ones) == ({(), (1, 2)} if broken else {()})
+    assert nodes.run(130, nodes.proxy(age_s)) == ({(), (1, 2)} if broken else {()})
     assert nodes.broken() == broken
+
+
+@pytest.mark.parametrize(
+    ("size", "age_s", "broken"), [(20, 6, BROKEN), (37, 0.5, BROKEN), (37, 15, []), (60, 6, BROKEN), (60, 12, [])]
+)
+def test_rule_69_connections_must_last_equally_long_where_probes_are_rare(nodes, size, age_s, broken):
+    nodes.absent = set(range(4, size + 1))
+    nodes.run(1)
+    interval_s = nodes.probers[2].table.interval_ms / 1000
+    assert nodes.run(10 * interval_s, nodes.proxy(age_s)) == ({(), (1, 2)} if broken else {()})
+    assert nodes.broken() == broken
+    nodes.run(18 + 3 * interval_s)
+    assert nodes.broken() == []
 
 
 def test_two_breaks_now_and_then_break_no_link(nodes):
