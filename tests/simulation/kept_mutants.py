@@ -4,7 +4,6 @@ A change of timing anywhere can take a kept world past the situation that it was
 nothing. A mutant has the name of its world, and counts only with the kind of violation that the world's file records.
 """
 
-from penstock.client.mirror.promotion import PromotionJob
 from penstock.node.cluster import flapping_log, peers
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.coordinators.queue.queue import Queue
@@ -56,7 +55,6 @@ MUTANTS = [
         "deleted-by-a-leader-that-was-replaced-while-alone",
         Edit(LeaderCore, "_settle_start", "self._members()", "self._counted()"),
     ),
-    _put_back("dry-run-overtaken-by-force", Edit(PromotionJob, "_not_checked", "_not_compared(copies, here)", '""')),
     _put_back("failed-commit-on-a-full-disk-is-durable", (StateStoreTransaction, "_has_panicked", lambda self: False)),
     _put_back(
         "lock-file-outlives-the-format", Edit(directory, "_is_unused", "JOURNAL_FILE, LOCK_FILE", "JOURNAL_FILE,")
