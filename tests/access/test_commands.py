@@ -1,7 +1,6 @@
 """`penstock user`, `penstock acl` and `penstock whoami`, on a node with TLS and access control."""
 
 import io
-import json
 import os
 import re
 import shutil
@@ -17,6 +16,7 @@ from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from tests.commands import run_command
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -44,8 +44,7 @@ def environment(node: DevCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 def told(capsys: Output, *line: str, code: int = 0) -> Any:
     """Run a command, and return its result."""
-    assert run([*line, "--format", "json"]) == code, capsys.readouterr()
-    return json.loads(capsys.readouterr().out)
+    return run_command(capsys, *line, "--format", "json", code=code).json
 
 
 def test_a_user_from_creation_to_deletion(capsys: Output, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

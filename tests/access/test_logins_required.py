@@ -14,7 +14,6 @@ import pytest
 from penstock.client import Acl, Admin
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
-from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -29,6 +28,7 @@ from tests.access.passwords import password
 from tests.access.provider import Provider
 from tests.access.table import GRPC, full_name, rows
 from tests.access.test_certificates import answers, certificates, shown
+from tests.commands import exit_code
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
@@ -56,10 +56,7 @@ def node(folder: Path, provider: Provider, *, require_login: bool) -> Iterator[D
 
 
 def typed(cluster: DevCluster, line: str) -> int:
-    with pytest.MonkeyPatch.context() as patched:
-        for name, value in {**cluster.client_environment, "PENSTOCK_BOOTSTRAP": cluster.bootstrap}.items():
-            patched.setenv(name, value)
-        return run(line.split())
+    return exit_code(*line.split(), variables={**cluster.client_environment, "PENSTOCK_BOOTSTRAP": cluster.bootstrap})
 
 
 @pytest.fixture(scope="module")

@@ -16,9 +16,10 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs
 from tests.cluster.queues.queueing import DONE, EXTEND, GIVE_UP, OK
 from tests.cluster.queues.test_work_stream import recorded_streams
+from tests.commands import Commands
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -37,7 +38,7 @@ class Site:
     """A queue's names, its topics with six jobs, and users who have no rights yet."""
 
     def __init__(self, node, capsys, folder, admin, channel):
-        self.admin, self.shell = admin, Shell(capsys, node.bootstrap)
+        self.admin, self.shell = admin, Commands(capsys, node.bootstrap)
         self.jobs = Jobs(node.bootstrap, channel)
         self.queue, self.topic, self.dead = self.jobs.queue, self.jobs.topic, self.jobs.dead
         self.mailer, self.olga = f"{self.queue}-mailer", f"{self.queue}-olga"
@@ -58,7 +59,7 @@ class Site:
         self.shell("acl", "add", self.olga, "--alter-configs", queue, "--delete", queue, *topics)
 
     def operate(self, verb, *words, code=0):
-        return self.shell("queue", verb, self.queue, *words, *self.as_olga, code=code)
+        return self.shell.run("queue", verb, self.queue, *words, *self.as_olga, "--format", "json", code=code).json
 
     def follow(self, text):
         """Run the command that a text says an administrator can run."""
@@ -128,7 +129,7 @@ def test_the_documented_rights_are_all_that_an_operator_needs(site):
 def test_each_refusal_names_the_command_that_allows_it(site):
     create = ("queue", "create", site.queue, "--topic", site.topic, "--dead-letter-topic", site.dead, *site.as_olga)
     for _ in ("the queue", "its topic", "its dead-letter topic"):
-        site.follow(site.shell.text(*create, code=1)[1])
+        site.follow(site.shell.run(*create, code=1).err)
     site.shell(*create)
 
 
@@ -152,7 +153,7 @@ def test_dead_letters_are_written_with_the_rights_of_whoever_set_their_topic(sit
         site.shell("acl", "remove", site.olga, *right, "--yes")
         site.worker.settle(site.worker.take(1), GIVE_UP)
         wait_until(lambda: site.admin.describe_queue(site.queue).summary.dead_letter_error)
-        return site.shell.text("queue", "describe", site.queue)[0]
+        return site.shell.run("queue", "describe", site.queue).out
 
     site.follow(stuck_without("--write", f"topic:{site.dead}"))
     site.jobs.until(dying=0)

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
-from penstock.client import Admin, blocking, cli
+from penstock.client import Admin, blocking
 from penstock.client.cli.settings import Settings
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
@@ -37,6 +37,7 @@ from tests.access.table import GRPC, Row, full_name, rows
 from tests.access.test_every_call import with_rights
 from tests.access.world import World
 from tests.cluster.mirrors.mirror_calls import setting
+from tests.commands import run_command
 from tests.nodes import formatted, running
 from tests.relay import relay
 from tests.waiting import wait_until
@@ -218,8 +219,8 @@ def test_a_team_lists_its_quota_and_the_bytes_of_its_topics(
 ) -> None:
     def listed(noun: str) -> Any:
         options = ["--bootstrap-server", cluster.bootstrap, "--format", "json"]
-        code, said = cli.run([noun, "list", *options]), json.loads(capsys.readouterr().out)
-        return said if code == 0 else said["error"]["reason"]
+        done = run_command(capsys, noun, "list", *options, code=None)
+        return done.json if done.code == 0 else done.json["error"]["reason"]
 
     monkeypatch.setattr(Settings, "admin", lambda _: as_user(Admin(cluster.bootstrap, timeout_ms=60_000), team.token))
     root.persistently(root.topics.CreateTopic, topics.CreateTopicRequest(name="shop.weighed"))

@@ -5,15 +5,15 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from tests.commands import Result, run_command
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
-Command = Callable[..., tuple[int, str, str]]
+Command = Callable[..., Result]
 
 
 @pytest.fixture(scope="module")
@@ -27,14 +27,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
 
 @pytest.fixture
 def command(cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> Command:
-    """Runs a command, as the administrator or with a token. It returns the exit code and both outputs."""
+    """Runs a command, as the administrator or with a token."""
 
-    def run_line(line: str, token: str = "") -> tuple[int, str, str]:
+    def run_line(line: str, token: str = "") -> Result:
         variables = {**cluster.client_environment, "PENSTOCK_BOOTSTRAP": cluster.bootstrap}
-        with pytest.MonkeyPatch.context() as patch:
-            for name, value in (variables | ({"PENSTOCK_TOKEN": token} if token else {})).items():
-                patch.setenv(name, value)
-            return run(line.split()), *capsys.readouterr()
+        variables |= {"PENSTOCK_TOKEN": token} if token else {}
+        return run_command(capsys, *line.split(), code=None, variables=variables)
 
     return run_line
 

@@ -10,14 +10,10 @@ from penstock.client.local.plan import ClusterPlan, make_plan, node_config
 from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.first_administrator import named_administrator
 from penstock.node.guard.access.identity import hash_of
+from tests.commands import Result, penstockd
 from tests.forks import program
 
 pytestmark = pytest.mark.long
-
-
-def penstockd(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [*program("penstock.node.main"), *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
 
 
 class Node:
@@ -29,16 +25,16 @@ class Node:
         self.config = path / "node.toml"
         self.config.write_text(node_config(self.plan, self.plan.nodes[0], self.data))
 
-    def format(self, *how: str, node_id: int = 1, cluster_id: str = "c") -> subprocess.CompletedProcess[str]:
+    def format(self, *how: str, node_id: int = 1, cluster_id: str = "c") -> Result:
         identity = ("--node-id", str(node_id), "--cluster-id", cluster_id)
         return penstockd("format", "--data-dir", str(self.data), *identity, *how)
 
     def refusal(self, code: int = 1) -> str:
         """Start it, which must fail with this exit code. Return its output."""
         done = penstockd("start", "--config", str(self.config))
-        assert done.returncode == code, done.stderr
-        assert "Traceback" not in done.stderr
-        return done.stderr
+        assert done.code == code, done.err
+        assert "Traceback" not in done.err
+        return done.err
 
 
 @pytest.fixture
@@ -57,8 +53,8 @@ def test_a_certificate_that_is_not_there(node: Node) -> None:
 
 
 def test_format_wants_to_know_how(node: Node) -> None:
-    assert node.format().returncode == 2
-    assert node.format("--join", "--new-cluster").returncode == 2
+    assert node.format().code == 2
+    assert node.format("--join", "--new-cluster").code == 2
     assert not node.data.exists()
 
 
@@ -67,30 +63,30 @@ def test_the_first_administrator_has_a_given_token_which_is_not_shown(node: Node
     how = ("--new-cluster", "--administrator", "alice", "--token-file", str(file))
     file.write_text(token[:40])
     refused = node.format(*how)
-    assert (refused.returncode, node.data.exists()) == (1, False)
-    assert "has no token" in refused.stderr
+    assert (refused.code, node.data.exists()) == (1, False)
+    assert "has no token" in refused.err
     file.write_text(token + "\n")
     done = node.format(*how)
-    assert "0a0a" not in refused.stderr + done.stdout + done.stderr
+    assert "0a0a" not in refused.err + done.out + done.err
     (stored,) = named_administrator(node.data).put_tokens
     assert (stored.token_id, stored.hash) == ("0a" * 8, hash_of(token))
 
 
 def test_a_script_can_take_the_first_administrators_token(node: Node) -> None:
     how = ("--new-cluster", "--administrator", "alice", "--token-only")
-    assert node.format("--new-cluster", "--token-only").returncode == 2
-    assert node.format(*how, "--token-file", "token").returncode == 2
+    assert node.format("--new-cluster", "--token-only").code == 2
+    assert node.format(*how, "--token-file", "token").code == 2
     done = node.format(*how)
     (stored,) = named_administrator(node.data).put_tokens
-    assert stored.hash == hash_of(done.stdout.removesuffix("\n"))
-    assert done.stderr.startswith("formatted ")
+    assert stored.hash == hash_of(done.out.removesuffix("\n"))
+    assert done.err.startswith("formatted ")
 
 
 def test_format_never_overwrites(node: Node) -> None:
-    assert node.format("--new-cluster").returncode == 0
+    assert node.format("--new-cluster").code == 0
     again = node.format("--new-cluster")
-    assert again.returncode == 1
-    assert "formatted already" in again.stderr
+    assert again.code == 1
+    assert "formatted already" in again.err
 
 
 def test_another_nodes_directory_never_starts(node: Node) -> None:

@@ -8,22 +8,22 @@ import typer
 
 from penstock.client import QuotaUsage
 from penstock.client.blocking import Admin
-from penstock.client.cli import run
 from penstock.client.cli.access.prefix_quota import limit_of, with_usages
 from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.settings import Format, Settings
 from penstock.client.local.cluster import DevCluster
+from tests.commands import Result, run_command
 
 pytestmark = pytest.mark.long
 
-Quota = Callable[[str], tuple[int, str, str]]
+Quota = Callable[[str], Result]
 
 
 @pytest.fixture
 def quota(node: DevCluster, capsys: pytest.CaptureFixture[str]) -> Quota:
-    def typed(line: str) -> tuple[int, str, str]:
-        code = run(["quota", *line.split(), "--bootstrap-server", node.bootstrap, "--timeout", "60"])
-        return code, *capsys.readouterr()
+    def typed(line: str) -> Result:
+        options = "--bootstrap-server", node.bootstrap, "--timeout", "60"
+        return run_command(capsys, "quota", *line.split(), *options, code=None)
 
     return typed
 

@@ -6,7 +6,6 @@ import os
 import signal
 import socket
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -15,22 +14,11 @@ import pytest
 from penstock.client.cli.records.lines import decode_json_line
 from penstock.protocol.batch import NewRecord, build
 from tests.client.reference_server import Cluster, reference_cluster
-from tests.forks import program
+from tests.commands import Result, command_line, run_process_async
 
 pytestmark = pytest.mark.long
 
 WAIT_S = 120.0
-
-
-@dataclass
-class Done:
-    code: int
-    out: bytes
-    err: bytes
-
-    @property
-    def json(self) -> Any:
-        return json.loads(self.out)
 
 
 class Penstock:
@@ -43,7 +31,7 @@ class Penstock:
 
     async def start(self, *arguments: str, stdout: int = asyncio.subprocess.PIPE) -> asyncio.subprocess.Process:
         pipe = asyncio.subprocess.PIPE
-        command = [*program("penstock.client.cli"), *arguments]
+        command = command_line(*arguments)
         process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=stdout, stderr=pipe, env=self.env)
         self._started.append(process)
         return process
@@ -55,11 +43,8 @@ class Penstock:
                 process.kill()
                 await process.communicate()
 
-    async def __call__(self, *arguments: str, stdin: bytes = b"") -> Done:
-        process = await self.start(*arguments)
-        out, err = await asyncio.wait_for(process.communicate(stdin), WAIT_S)
-        assert process.returncode is not None
-        return Done(process.returncode, out, err)
+    async def __call__(self, *arguments: str, stdin: bytes = b"") -> Result:
+        return await run_process_async(*arguments, code=None, stdin=stdin, env=self.env, timeout_s=WAIT_S, text=False)
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import socket
-import subprocess
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -19,7 +18,7 @@ from penstock.client.network.session import ClientSession
 from penstock.protocol.connecting import plain_reason
 from tests.client.conftest import HOUR_MS, ServedCluster, with_clock
 from tests.client.reference_server import Cluster, reference_cluster
-from tests.forks import program
+from tests.commands import run_process
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -163,8 +162,7 @@ def test_the_command_line_takes_an_address_map(served: ServedCluster, closed_por
     mapped = f"127.0.0.1:{closed_port}={broker.address}"
 
     def penstock(*arguments: str) -> str:
-        command = [*program("penstock.client.cli"), *arguments, "-b", broker.address]
-        return subprocess.run(command, input="two apples\n", capture_output=True, text=True, check=True).stdout
+        return run_process(*arguments, "-b", broker.address, stdin=b"two apples\n").out
 
     penstock("produce", "orders", "--address-map", mapped)
     assert penstock("--address-map", mapped, "topic", "list").startswith("TOPIC")

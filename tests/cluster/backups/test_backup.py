@@ -1,6 +1,5 @@
 """A backup of a cluster that is in use, and its restore into an empty one, as an operator types them."""
 
-import json
 import threading
 import time
 from collections.abc import Iterator
@@ -12,12 +11,12 @@ import confluent_kafka
 import pytest
 
 from penstock.client import Record, TopicPartition, blocking
-from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S
+from tests.commands import run_command
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -107,10 +106,7 @@ def everything(bootstrap: str, topic: str) -> list[tuple[object, ...]]:
 
 
 def penstock(capsys: pytest.CaptureFixture[str], *arguments: str, code: int = 0) -> dict[str, object]:
-    found = run((*arguments, "--format", "json"))
-    out, err = capsys.readouterr()
-    assert found == code, (arguments, found, out, err)
-    return json.loads(out)
+    return run_command(capsys, *arguments, "--format", "json", code=code).json
 
 
 def test_a_restored_cluster_is_equal_record_by_record(

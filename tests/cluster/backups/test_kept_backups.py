@@ -1,7 +1,6 @@
 """Which backups are kept on a bad day, with the commands as an operator types them."""
 
 import asyncio
-import json
 import os
 import random
 import re
@@ -22,10 +21,10 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client.backup.restore.verify_job import VerifyJob
 from penstock.client.backup.tiers.catalog_writer import CatalogWriter
-from penstock.client.cli import run
 from tests.cluster.backups.test_backup import everything
 from tests.cluster.backups.test_tier_service import service
 from tests.cluster.backups.test_tiered_topics import TIERED, local_start_reaches, read, send, tiered_cluster
+from tests.commands import run_command
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -39,10 +38,8 @@ def penstock(capsys):
 
     def command(cluster, *arguments, code=0):
         where = () if cluster is None else ("-b", cluster.bootstrap)
-        found = run(("backup", *map(str, arguments), *where, "--format", "json"))
-        output = capsys.readouterr()
-        assert found == code, output
-        return (json.loads(output.out) if code == 0 else {}) | {"said": output.out * bool(code) + output.err}
+        done = run_command(capsys, "backup", *arguments, *where, "--format", "json", code=code)
+        return {**done.json, "said": done.err} if code == 0 else {"said": done.output}
 
     return command
 

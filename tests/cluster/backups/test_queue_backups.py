@@ -26,9 +26,10 @@ from penstock.client.local.ports import free_ports
 from penstock.internal.v1.metadata_pb2 import MetadataCommand
 from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, tapped
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, tapped
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, PATIENCE_S, seconds
 from tests.cluster.reading import POLL_S
+from tests.commands import Commands
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -63,7 +64,7 @@ def jobs(bootstrap):
 
 @pytest.fixture
 def shell(capsys, bootstrap):
-    return Shell(capsys, bootstrap)
+    return Commands(capsys, bootstrap)
 
 
 @pytest.fixture
@@ -116,7 +117,7 @@ def test_a_new_cluster_goes_on_where_the_queue_was(shell, admin, jobs, tmp_path,
     assert document_of(place)["format"] == 4
     assert [one["name"] for one in document_of(place)["backup"]["topics"]] == [jobs.dead, jobs.topic]
     with new_node(tmp_path / "new") as address, blocking.Admin(address) as new, grpc.insecure_channel(address) as to:
-        restore = Shell(capsys, address)
+        restore = Commands(capsys, address)
         assert restore("backup", "restore", place, "--dry-run")["queues"] == [jobs.queue, "unused"]
         assert new.list_queues() == []
         assert restore("backup", "restore", place)["notes"] == []
@@ -366,7 +367,8 @@ def test_a_damaged_state_is_found_before_any_change(shell, admin, jobs, saved, s
     wipe(admin)
     assert f"which jobs of queue {jobs.queue!r} are done" in shell.refusal("backup", "restore", saved)
     assert admin.list_topics() == []
-    assert shell("backup", "restore", saved, "--skip-damaged", code=10)["lost_queues"] == [jobs.queue]
+    restored = shell.run("backup", "restore", saved, "--skip-damaged", "--format", "json", code=10)
+    assert restored.json["lost_queues"] == [jobs.queue]
     jobs.until(waiting=4)
     assert len(jobs.take_all(4)) == 4
 

@@ -4,7 +4,7 @@ import pytest
 
 from penstock.client import Schema, blocking
 from tests.cluster.backups.test_queue_backups import new_node
-from tests.cluster.queues.operating_queues import Shell
+from tests.commands import Commands
 
 pytestmark = pytest.mark.long
 
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.long
 def test_a_deleted_topic_comes_back_without_a_deleted_user_and_never_with_a_strangers_schema(tmp_path, capsys):
     restore = "backup", "restore", tmp_path / "backups"
     with new_node(tmp_path / "old") as address, blocking.Admin(address) as admin:
-        shell = Shell(capsys, address)
+        shell = Commands(capsys, address)
         for topic, schema, value in (("names", '"string"', "eve"), ("sums", '"long"', 25)):
             admin.create_topic(topic, 1)
             with blocking.Producer(address, value_schema=Schema(schema)) as producer:
@@ -28,13 +28,13 @@ def test_a_deleted_topic_comes_back_without_a_deleted_user_and_never_with_a_stra
         assert shell(*restore)["left_out"]["users"] == ["eve"]
         asked = *restore, "--skip-existing", "--metadata"
         lines = ["+ ACLs: allows 'User:eve' READ on topic 'sums'", "+ users: eve"]
-        assert [line for line in shell.text(*asked, "--dry-run")[0].splitlines() if line.startswith("+")] == lines
+        assert [line for line in shell.run(*asked, "--dry-run").out.splitlines() if line.startswith("+")] == lines
         assert (admin.list_users(), admin.list_acls()) == ([], [])
         assert shell(*asked, "--dry-run")["added"] == shell(*asked)["added"]
         assert [user.name for user in admin.list_users()] == ["eve"]
 
     with new_node(tmp_path / "new") as address, blocking.Admin(address) as admin:
-        shell = Shell(capsys, address)
+        shell = Commands(capsys, address)
         admin.register_schema("own", '"bytes"')
         assert "id 1 of topic names is another schema" in shell.refusal(*restore, "--rename", "names=copy")
         assert admin.list_topics() == []
@@ -43,7 +43,7 @@ def test_a_deleted_topic_comes_back_without_a_deleted_user_and_never_with_a_stra
         assert shell(*restore, "--topics", "names", "--ignore-schema-ids")["topics"] == ["names"]
 
     with new_node(tmp_path / "urgent") as address, blocking.Admin(address) as admin:
-        shell = Shell(capsys, address)
+        shell = Commands(capsys, address)
         shell(*restore, "--topics", "sums", "--no-metadata")
         with blocking.Producer(address, value_schema=Schema('"long"')) as producer:
             producer.send_and_wait("sums", 26)

@@ -1,10 +1,8 @@
 """Tiered storage on real nodes, with the commands that an operator types."""
 
 import asyncio
-import json
 import os
 import signal
-import subprocess
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -15,9 +13,9 @@ from penstock.client import Admin, Consumer, Producer, Timestamp, TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.lineage import TopicAncestor
-from tests import forks
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 from tests.cluster.conftest import CALM
+from tests.commands import run_process_async
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
@@ -44,11 +42,9 @@ def location(tmp_path):
 
 async def backup(cluster, *arguments, code=0):
     """Return the command's JSON document, or what it says about its failure."""
-    command = [*forks.program("penstock.client.cli"), "backup", *map(str, arguments), "--format", "json"]
     environment = os.environ | {"PENSTOCK_BOOTSTRAP": cluster.bootstrap}
-    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, env=environment)
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout + done.stderr if code == 1 else json.loads(done.stdout)
+    done = await run_process_async("backup", *arguments, "--format", "json", code=code, env=environment)
+    return done.output if code == 1 else done.json
 
 
 async def send(cluster, topic, names, size=0):

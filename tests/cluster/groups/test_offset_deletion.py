@@ -17,8 +17,8 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
-from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
+from tests.commands import run_command
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -99,11 +99,11 @@ async def test_members_protect_only_their_topics(group: str, calm_cluster: DevCl
 
 def test_the_command_in_its_own_words_and_in_kafkas(admin, group: str, calm_cluster: DevCluster, capsys) -> None:
     def penstock(line: str) -> tuple[int, str]:
-        return run(["group", "--bootstrap-server", calm_cluster.bootstrap, *line.split()]), capsys.readouterr().out
+        return run_command(capsys, "group", "--bootstrap-server", calm_cluster.bootstrap, *line.split(), code=None)[:2]
 
     def own(line: str) -> tuple[int, str]:
-        code = run(["group", "delete-offsets", group, "-b", calm_cluster.bootstrap, *line.split()])
-        return code, capsys.readouterr().out
+        command = "group", "delete-offsets", group, "-b", calm_cluster.bootstrap
+        return run_command(capsys, *command, *line.split(), code=None)[:2]
 
     code, out = own("--topic old:2 --dry-run --format json")
     listed = [{"topic": "old", "partition": 2, "former_offset": 3}]

@@ -10,10 +10,10 @@ import pytest
 
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.commands import Commands
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -39,7 +39,7 @@ async def test_a_new_node_gets_its_share_though_the_controller_fails(
     start_cluster: Callable[..., DevCluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = start_cluster(4, **PACED, **CALM | {"preferred_leader_delay_ms": 100})
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:
         nodes = [[1, 2, 3], [2, 3, 1], [3, 1, 2]] * (PARTITIONS // 3)
         await admin.create_topic("orders", assignments=nodes)

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import re
-import subprocess
 from collections.abc import Callable
 
 import pytest
@@ -14,7 +13,7 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
 from tests.cluster.network.test_wrong_broker import WAIT_MS, values
 from tests.cluster.reading import healthy, read_all
-from tests.node.test_main import penstockd
+from tests.commands import Result, penstockd
 from tests.waiting import poll_until, until
 
 pytestmark = pytest.mark.long
@@ -23,7 +22,7 @@ WENT_BACK = "the cluster went back in time, by a forced recovery"
 PLACES = {"orders": (2, 1, 3), "paid": (3, 2, 1), "on-4": (2, 4), "gone": (2, 3)}
 
 
-async def recover(cluster: DevCluster, node_id: int, *options: str) -> subprocess.CompletedProcess[str]:
+async def recover(cluster: DevCluster, node_id: int, *options: str) -> Result:
     config = str(cluster.node_dir(node_id) / "node.toml")
     return await asyncio.to_thread(penstockd, "recover-cluster", "--config", config, *options)
 
@@ -66,11 +65,11 @@ async def test_one_voter_and_an_observer_become_a_whole_cluster_again(
             cluster.kill(node_id)
 
         shown = await recover(cluster, 1, "--lost", "2", "--lost", "3")
-        assert (shown.returncode, "nothing was changed" in shown.stderr) == (1, True)
+        assert (shown.code, "nothing was changed" in shown.err) == (1, True)
         for line in ("orders/0 +in sync +offsets 0 to 2 +complete on node 1", "on-4/0 .* on node 4", "gone/0 .* EMPTY"):
-            assert re.search(line, shown.stdout)
-        assert (await recover(cluster, 1, "--lost", "2", "--lost", "3", "--yes")).returncode == 0
-        assert (await recover(cluster, 4, "--join", "--yes")).returncode == 0
+            assert re.search(line, shown.out)
+        assert (await recover(cluster, 1, "--lost", "2", "--lost", "3", "--yes")).code == 0
+        assert (await recover(cluster, 4, "--join", "--yes")).code == 0
         name_only_voter_1(cluster, 4)
         cluster.start([1])
         await asyncio.to_thread(cluster.wait_serving, [1])
@@ -119,6 +118,6 @@ async def test_one_voter_and_an_observer_become_a_whole_cluster_again(
         cluster.kill(1)
         assert await stored(cluster.plan.nodes[1].client, "orders") == [b"first", b"last", b"new"]
         config = str(cluster.node_dir(1) / "node.toml")
-        assert (await asyncio.to_thread(penstockd, "replace-store", "--config", config)).returncode == 0
+        assert (await asyncio.to_thread(penstockd, "replace-store", "--config", config)).code == 0
         cluster.start([1])
         await healthy(cluster)

@@ -15,10 +15,10 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.network.connection_errors import DIRECT
 from penstock.v1.backup_service_pb2 import RestoreBatchesRequest
 from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.commands import Commands
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -38,7 +38,7 @@ def wait_for_state(penstock: Commands, node: int, field: str) -> None:
 
 def test_nodes_show_their_version_and_commit(cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
     """So that one sees which of them are done in an upgrade."""
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     asyncio.run(healthy(cluster))
     listed = [*penstock("broker", "list")["brokers"], *penstock("cluster", "voters")["voters"]]
     assert {(one["version"], one["commit"]) for one in listed} == {(__version__, commit() or None)}
@@ -51,7 +51,7 @@ def test_nodes_show_their_version_and_commit(cluster: DevCluster, capsys: pytest
 def test_a_node_may_restart_only_while_the_others_carry_on(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     penstock("topic", "create", "kept", "--replica-assignment", "1:2:3")
     penstock("topic", "create", "alone", "--replica-assignment", "4")
     asyncio.run(healthy(cluster))
@@ -77,7 +77,7 @@ def test_a_node_may_restart_only_while_the_others_carry_on(
 async def test_a_drain_is_undone_while_the_node_runs_and_is_written_to(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
 
     async def undrain(*options: str) -> bool:
         return bool((await asyncio.to_thread(penstock, "broker", "undrain", "2", *options))["was_draining"])
@@ -133,7 +133,7 @@ async def test_health_says_whether_a_restore_runs_whichever_node_it_sends_to(clu
 async def test_a_node_is_replaced_drained_and_decommissioned_while_its_partitions_are_written_to(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, linger_ms=1) as producer:
 
         async def nodes() -> list[tuple[int, ...]]:

@@ -10,10 +10,10 @@ import pytest
 
 from penstock.client import Admin, Producer, TopicDescription
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.commands import Commands
 
 pytestmark = pytest.mark.long
 
@@ -31,7 +31,7 @@ def replicas_of(penstock: Commands, topic: str) -> list[list[int]]:
 
 @pytest.mark.own_cluster
 async def test_a_topic_moves_while_it_is_written_to(cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
 
     async def run(*arguments: str) -> Any:
         return await asyncio.to_thread(penstock, *arguments)
@@ -60,7 +60,7 @@ async def test_a_topic_moves_while_it_is_written_to(cluster: DevCluster, capsys:
 
 
 def test_the_throttle_is_set_shown_and_reset(cluster: DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     assert penstock("cluster", "throttle") == {"copy_bytes_per_second": None}
     assert penstock("cluster", "throttle", "50M") == {"copy_bytes_per_second": 50_000_000}
     assert penstock("cluster", "throttle", "unlimited") == {"copy_bytes_per_second": 0}
@@ -71,7 +71,7 @@ def test_the_throttle_is_set_shown_and_reset(cluster: DevCluster, capsys: pytest
 def test_a_move_that_does_not_end_is_shown_and_turned_back(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     penstock("topic", "create", "stuck", "--replica-assignment", "1:2:3")
     cluster.signal(4, signal.SIGSTOP)
     try:
@@ -114,7 +114,7 @@ async def described(cluster: DevCluster, topic: str) -> TopicDescription:
 def test_bad_requests_are_refused_and_change_nothing(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str], arguments: tuple[str, ...], text: str
 ) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     penstock("topic", "create", "kept", "--replica-assignment", "1:2:3", "--if-not-exists")
     for dry_run in ((), ("--dry-run",)):
         assert text in penstock.text("topic", "reassign", "kept", *arguments, *dry_run, code=code_of(arguments))
@@ -130,7 +130,7 @@ def code_of(arguments: tuple[str, ...]) -> int:
 def test_leaders_go_back_by_command_and_a_node_that_is_down_gets_nothing(
     cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     penstock("topic", "create", "led", "--replica-assignment", "4:1:2,4:2:3")
     penstock("topic", "create", "elsewhere", "--replica-assignment", "1:2:3")
     cluster.kill(4)

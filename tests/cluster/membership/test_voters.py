@@ -7,9 +7,9 @@ import pytest
 
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy
+from tests.commands import Commands
 
 pytestmark = pytest.mark.long
 
@@ -23,7 +23,7 @@ def test_the_controller_leaves_the_voters_for_another_node_and_may_fail_then(
     start_cluster: Callable[..., DevCluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = start_cluster(4, **CALM)
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     former = penstock("cluster", "voters")["controller"]
     assert penstock("cluster", "add-voter", "4", "--dry-run")["dry_run"] == {"node_id": 4, "voter": True}
     assert voters(penstock) == {1, 2, 3}
@@ -46,7 +46,7 @@ async def test_a_node_is_added_and_gets_a_share(
     start_cluster: Callable[..., DevCluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = start_cluster(4, **CALM)
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     removal = asyncio.create_task(asyncio.to_thread(penstock, "broker", "decommission", "4"))
     await asyncio.to_thread(cluster.stop, [4])
     assert (await removal)["removed"]

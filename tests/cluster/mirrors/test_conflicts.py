@@ -14,8 +14,8 @@ from penstock.client.backup.plans import state_kinds
 from penstock.client.backup.plans.state_kinds import RECORDS, SCHEMAS, STATE_KINDS, TOPICS, CopyTool, StateKind
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.mirrors import test_mirror_jobs
-from tests.cluster.queues.operating_queues import Shell
 from tests.cluster.queues.queueing import RawQueue, seconds
+from tests.commands import Commands
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -139,17 +139,17 @@ async def test_a_conflict_is_refused(sites, conflict, capsys, tmp_path):
 
     async def refuses(words, *command):
         before = await contents(sites.target)
-        answer = await asyncio.to_thread(Shell(capsys, sites.here), *command, code=1)
+        answer = (await asyncio.to_thread(Commands(capsys, sites.here).run, *command, "--format", "json", code=1)).json
         assert words in json.dumps(answer.get("error") or answer["obstacles"]), command
         assert await contents(sites.target) == before, command
 
     async with AsyncExitStack() as stack:
         await case.set_up(sites, stack)
-        await asyncio.to_thread(Shell(capsys, sites.there), "backup", "create", tmp_path, "--topics", name)
+        await asyncio.to_thread(Commands(capsys, sites.there), "backup", "create", tmp_path, "--topics", name)
         await refuses(case.restore_says, *restore, "--dry-run")
         await refuses(case.restore_says, *restore)
         if case.mirror_says is None:
-            await asyncio.to_thread(Shell(capsys, sites.here), *mirror, "--dry-run")
+            await asyncio.to_thread(Commands(capsys, sites.here), *mirror, "--dry-run")
             return
         await refuses(case.mirror_says, *mirror, "--dry-run")
         if kind in {SCHEMAS, TOPICS, RECORDS}:
@@ -186,7 +186,7 @@ async def test_a_mirror_that_ends_for_its_topics_has_copied_no_schemas_and_no_ac
         stack.push_async_callback(sites.admin.remove_acls, acls)
         before = await contents(sites.target)
         command = "mirror", "run", *options.format(sites.name).split(), "--from", sites.there, "--acls"
-        answer = await asyncio.to_thread(Shell(capsys, sites.here), *command, code=1)
+        answer = (await asyncio.to_thread(Commands(capsys, sites.here).run, *command, "--format", "json", code=1)).json
         assert words in answer["error"]["message"]
         assert await contents(sites.target) == before
 

@@ -10,7 +10,6 @@ import pytest
 
 from penstock.client import Acl, Admin, PenstockError, Producer
 from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.cli import run
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.mirror.errors import MirrorError
@@ -24,6 +23,7 @@ from penstock.client.security.credentials import credentials_from
 from penstock.protocol.reasons import Reason
 from tests import nodes
 from tests.cluster.mirrors.test_later_acls import running
+from tests.commands import exit_code
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -89,10 +89,7 @@ class Sites:
             **{name.replace("_", "_MIRROR_FROM_", 1): value for name, value in source.client_environment.items()},
             "PENSTOCK_MIRROR_FROM_TOKEN": self.reader_token,
         }
-        with pytest.MonkeyPatch.context() as patch:
-            for name, value in environment.items():
-                patch.setenv(name, value)
-            return await asyncio.to_thread(run, shlex.split(line))
+        return await asyncio.to_thread(exit_code, *shlex.split(line), variables=environment)
 
 
 @pytest.fixture

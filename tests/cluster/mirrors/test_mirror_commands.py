@@ -17,6 +17,7 @@ from penstock.client.cli import run
 from penstock.client.mirror.target import MirrorTarget
 from penstock.protocol.reasons import Reason
 from penstock.testing import LocalBroker
+from tests.commands import Result, run_command
 from tests.docs.repository import ROOT
 
 pytestmark = pytest.mark.long
@@ -45,20 +46,14 @@ class Sites:
         self._capsys = capsys
         self._environment = {"PENSTOCK_BOOTSTRAP": self.target.bootstrap, **self.target.environment}
 
-    def _run(self, line: str, code: int) -> tuple[str, str]:
-        with pytest.MonkeyPatch.context() as patch:
-            for name, value in self._environment.items():
-                patch.setenv(name, value)
-            found = run(["mirror", *line.split()])
-        out, err = self._capsys.readouterr()
-        assert found == code, (line, out, err)
-        return out, err
+    def _run(self, line: str, code: int) -> Result:
+        return run_command(self._capsys, "mirror", *line.split(), code=code, variables=self._environment)
 
     def text(self, line: str, code: int = 0) -> str:
-        return "".join(self._run(line, code))
+        return self._run(line, code).output
 
     def json(self, line: str, code: int = 0):
-        return json.loads(self._run(f"{line} --format json", code)[0])
+        return self._run(f"{line} --format json", code).json
 
     def admin(self, broker: LocalBroker) -> blocking.Admin:
         return blocking.Admin(broker.bootstrap, credentials=broker.credentials)

@@ -17,11 +17,11 @@ from penstock.protocol.kafka_records import KafkaRecords, encode_records
 from penstock.v1 import common_pb2, record_pb2
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.access.kafka_requests import NO_ID, batch
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.groups.grouping import Nodes
 from tests.cluster.mirrors.mirror_calls import TIME_MS, Mirrored, setting, stored
 from tests.cluster.queues.test_queue_monitoring import exported, until
+from tests.commands import Commands
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
 
@@ -118,7 +118,7 @@ def test_backups_and_copies_take_the_records_without_the_setting(cluster, capsys
             await mirrored.copy(stored(0, 3))
             return mirrored.name
 
-    name, penstock = asyncio.run(fill()), Commands(cluster, capsys)
+    name, penstock = asyncio.run(fill()), Commands(capsys, cluster.bootstrap)
     described = penstock.text("topic", "describe", name)
     assert "a mirror of 'orders' in cluster 'east': producers are refused until" in described
     assert "token=" not in described

@@ -9,12 +9,12 @@ import pytest
 
 from penstock.client import Acl
 from penstock.client.admin.access import CLUSTER_NAME
-from penstock.client.cli import run
 from penstock.client.local import security
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
 from tests.cluster.mirrors.test_mirror_commands import Sites
+from tests.commands import run_command
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -52,11 +52,9 @@ def token_file(admin, user, folder):
 
 def test_status_follows_the_rights_and_logins_and_outlasts_the_source(sites, capsys, monkeypatch, tmp_path):
     def switch(options=""):
-        with monkeypatch.context() as patch:
-            for name, value in sites.target.environment.items():
-                patch.setenv(name, value)
-            run(f"mirror status -b {sites.target.bootstrap} --format json {options}".split())
-        return json.loads(capsys.readouterr().out or "{}").get("switch", {})
+        words = f"mirror status -b {sites.target.bootstrap} --format json {options}".split()
+        out = run_command(capsys, *words, code=None, variables=sites.target.environment).out
+        return json.loads(out or "{}").get("switch", {})
 
     def says(words):
         def look():

@@ -1,6 +1,5 @@
 """A second site whose store is smaller than a topic, on real nodes and with the commands that an operator types."""
 
-import asyncio
 import json
 import os
 import random
@@ -16,11 +15,13 @@ from penstock.client.local.ports import free_ports
 from penstock.client.mirror.target import MirrorTarget
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.cluster.conftest import CALM
+from tests.commands import run_process_async
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
+PENSTOCK = (sys.executable, "-m", "penstock")
 TIERED = {"remote_storage": True, "local_retention_bytes": 1}
 SMALL_STORE = {"store_bytes": 48 << 20, "store_journal_bytes": 1 << 20}
 RECORDS, RECORD_BYTES = 320, 250_000
@@ -34,21 +35,22 @@ class Site:
     def __init__(self, cluster, location):
         self.bootstrap, self.location = cluster.bootstrap, location
 
-    def _process(self, arguments):
-        environment = os.environ | {"PENSTOCK_BOOTSTRAP": self.bootstrap}
-        return {"args": [sys.executable, "-m", "penstock", *map(str, arguments)], "env": environment, "text": True}
+    @property
+    def _environment(self):
+        return os.environ | {"PENSTOCK_BOOTSTRAP": self.bootstrap}
 
     async def run(self, *arguments, codes=(0,)):
-        done = await asyncio.to_thread(subprocess.run, **self._process(arguments), capture_output=True)
-        assert done.returncode in codes, done.stdout + done.stderr
-        return done.stdout
+        done = await run_process_async(*arguments, code=None, program=PENSTOCK, env=self._environment)
+        assert done.code in codes, done.output
+        return done.out
 
     async def document(self, *arguments, codes=(0,)):
         return json.loads(await self.run(*arguments, "--format", "json", codes=codes))
 
     @contextmanager
     def service(self, *arguments):
-        with subprocess.Popen(**self._process(arguments), stdout=subprocess.DEVNULL) as process:
+        command = [*PENSTOCK, *map(str, arguments)]
+        with subprocess.Popen(command, env=self._environment, stdout=subprocess.DEVNULL) as process:
             try:
                 yield
             finally:

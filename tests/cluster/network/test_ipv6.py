@@ -14,8 +14,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.address import address_text
 from tests.cluster.conftest import CALM
-from tests.cluster.groups.test_group_commands import Program
 from tests.cluster.topics.test_subscribe import Node
+from tests.commands import Commands
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -82,11 +82,11 @@ def test_kafkas_clients(cluster):
 
 
 def test_the_command_line_shows_addresses_that_can_be_typed(cluster, capsys):
-    penstock = Program(capsys)
+    penstock = Commands(capsys)
     for command in (("broker", "list"), ("cluster", "describe")):
-        shown = penstock(*command, "-b", cluster.bootstrap)
+        shown = penstock.text(*command, "-b", cluster.bootstrap)
         assert all(f"[::1]:{node.client_port}" in shown for node in cluster.plan.nodes), shown
-    penstock("cluster", "health", "-b", cluster.bootstrap)
+    penstock.text("cluster", "health", "-b", cluster.bootstrap)
 
 
 def test_a_node_on_all_addresses_serves_both_families_and_knows_a_client_by_one_address(tmp_path):

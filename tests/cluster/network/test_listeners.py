@@ -28,8 +28,8 @@ from penstock.v1.producer_service_pb2 import ProduceRequest
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.access.kafka_requests import batch
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
+from tests.commands import Commands
 from tests.kafka.access.raw_client import RawClient, part
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
@@ -192,7 +192,7 @@ def test_a_client_of_kafka_learns_that_a_leader_lacks_its_listener(site: Site) -
 
 
 def test_operators_see_the_addresses_and_who_lacks_them(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    penstock = Commands(site.cluster, capsys)
+    penstock = Commands(capsys, site.cluster.bootstrap)
     head, first, _, third = penstock.text("broker", "list").lower().splitlines()[:4]
     assert head.split()[-2:] == ["outside.client", "outside.kafka"]
     assert (first.split()[-2:], third.split()[-2:]) == (["one.example:9094", "one.example:9095"], ["-", "-"])

@@ -1,7 +1,6 @@
 """Each kind of client reads from the real node in its rack, as the nodes' metric shows."""
 
 import re
-import subprocess
 import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -14,8 +13,8 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.v1 import consumer_service_pb2, consumer_service_pb2_grpc
-from tests import forks
 from tests.cluster.conftest import CALM
+from tests.commands import run_process
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -54,8 +53,7 @@ def with_our_client(cluster: DevCluster) -> list[bytes]:
 
 def with_the_command(cluster: DevCluster) -> list[bytes]:
     words = f"consume t --bootstrap-server {cluster.bootstrap} --from-beginning --exit-at-end --rack c".split()
-    done = subprocess.run([*forks.program("penstock.client.cli"), *words], capture_output=True, check=True, timeout=60)
-    return done.stdout.splitlines()
+    return run_process(*words, timeout_s=60, text=False).out.splitlines()
 
 
 def with_subscribe(cluster: DevCluster) -> list[bytes]:

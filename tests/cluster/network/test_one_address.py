@@ -1,7 +1,6 @@
 """Clients that reach only one node, as behind a load balancer that always chooses the same one."""
 
 import asyncio
-import json
 import time
 from dataclasses import replace
 
@@ -21,6 +20,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2, consumer_service_pb2, producer_service_pb2, topic_service_pb2
 from tests.access.callers import Caller
 from tests.cluster.conftest import CALM
+from tests.commands import run_command
 from tests.nodes import formatted, running
 from tests.refusing import REFUSING
 from tests.waiting import until
@@ -124,10 +124,9 @@ async def test_a_client_that_reaches_only_a_tunnel_says_so(tunnel, caplog):
 
 def healthy(capsys, *arguments):
     deadline = time.monotonic() + WAIT_S
-    while run(("cluster", "health", *arguments, "--format", "json")) != 0:
-        assert time.monotonic() < deadline, capsys.readouterr()
-        capsys.readouterr()
-    return json.loads(capsys.readouterr().out)
+    while (health := run_command(capsys, "cluster", "health", *arguments, "--format", "json", code=None)).code != 0:
+        assert time.monotonic() < deadline, health
+    return health.json
 
 
 def test_health_is_good_at_a_shared_address_and_names_it(shared, capsys):

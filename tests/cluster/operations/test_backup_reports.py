@@ -1,7 +1,6 @@
 """A backup's report on real nodes: in `penstock cluster health`, and in the metrics."""
 
 import json
-import subprocess
 from urllib.request import urlopen
 
 import grpc
@@ -13,8 +12,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.v1.backup_service_pb2 import UpdateTierLocationRequest
 from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
-from tests import forks
 from tests.cluster.conftest import CALM
+from tests.commands import run_process
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -34,17 +33,9 @@ def report(cluster, **fields):
 
 
 def health(cluster, *options):
-    command = [
-        *forks.program("penstock.client.cli"),
-        "cluster",
-        "health",
-        "--bootstrap-server",
-        cluster.bootstrap,
-        *options,
-    ]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode in {0, 10}, done.stderr
-    return done.stdout
+    done = run_process("cluster", "health", "--bootstrap-server", cluster.bootstrap, *options, code=None)
+    assert done.code in {0, 10}, done.err
+    return done.out
 
 
 def tier_samples(cluster):

@@ -14,6 +14,7 @@ from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from tests.commands import run_command
 from tests.docs.repository import ROOT
 from tests.docs.test_guides import SHELL_PAGES
 from tests.nodes import formatted, running
@@ -125,8 +126,7 @@ def test_the_commands_of_the_manual_that_stop_or_move_something_work(
 
 def check(line: str, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     typed, _, file = re.sub(r" /(backups|tmp)\b", rf" {folder}/\1", line).partition(" > ")
-    code = run(shlex.split(typed)[1:])
-    out, err = capsys.readouterr()
+    code, out, err = run_command(capsys, *shlex.split(typed)[1:], code=None)
     if file:
         (folder / file).write_text(out)
     allowed = next((codes for start, codes in CODES.items() if line.startswith(start)), {0})

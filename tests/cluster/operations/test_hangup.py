@@ -14,7 +14,7 @@ import pytest
 
 from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
-from tests.forks import program
+from tests.commands import command_line
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -87,7 +87,7 @@ def test_a_node_logs_it_and_goes_on(node: DevCluster) -> None:
 def test_a_service_logs_it_and_goes_on(name: str, node: DevCluster, tmp_path: Path) -> None:
     arguments, running, works = service(name, node, tmp_path)
     log = tmp_path / "log"
-    with log.open("wb") as output, started([*program("penstock.client.cli"), *arguments], output) as process:
+    with log.open("wb") as output, started(command_line(*arguments), output) as process:
         wait_until(log.read_text, lambda text: running in text, what="it runs")
         process.send_signal(signal.SIGHUP)
         wait_until(lambda: LOGGED in log.read_text() or process.poll() is not None, what="the signal has come")

@@ -14,7 +14,8 @@ from penstock.client.cli.topics import deletions
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Shell
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS
+from tests.commands import Commands
 from tests.mutation import SourceMutant
 from tests.names import new_name
 from tests.nodes import formatted, running
@@ -41,7 +42,7 @@ def admin(bootstrap):
 
 @pytest.fixture
 def shell(capsys, bootstrap):
-    return Shell(capsys, bootstrap)
+    return Commands(capsys, bootstrap)
 
 
 @pytest.fixture
@@ -67,10 +68,10 @@ def kept(admin, topic):
 
 def test_a_script_is_told_what_retention_deletes_and_is_not_asked(shell, admin, topic):
     told = f"this change deletes from topic {topic} up to 6 of 10 records, by their age"
-    assert told in shell.text("topic", "alter", "--topic", topic, *A_DAY, "--dry-run")[0]
-    assert told in shell.text("topic", "alter", topic, *A_DAY, "--dry-run", "--format", "tsv")[1]
+    assert told in shell.run("topic", "alter", "--topic", topic, *A_DAY, "--dry-run").out
+    assert told in shell.run("topic", "alter", topic, *A_DAY, "--dry-run", "--format", "tsv").err
     assert "deletes" not in shell("topic", "alter", topic, "--config", f"retention_ms={3 * DAY_MS}")
-    assert told in shell.text("topic", "alter", topic, *A_DAY)[1]
+    assert told in shell.run("topic", "alter", topic, *A_DAY).err
     wait_until(lambda: kept(admin, topic)[0] == 4)
     assert "deletes" not in shell("topic", "alter", topic, "--config", "max_batch_bytes=4096")
 
@@ -99,7 +100,7 @@ def test_a_person_is_asked_and_may_say_no(shell, admin, topic, monkeypatch):
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
     monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: True)
     monkeypatch.setattr(typer, "confirm", refuse)
-    assert "up to 6 of 10 records" in shell.text("topic", "alter", topic, *A_DAY, code=1)[1]
+    assert "up to 6 of 10 records" in shell.run("topic", "alter", topic, *A_DAY, code=1).err
     assert admin.describe_topic(topic).config.retention_ms is None
     shell("topic", "alter", topic, "--config", f"retention_ms={3 * DAY_MS}")
     assert shell("topic", "alter", topic, *A_DAY, "--yes")["topic"]["config"]["retention_ms"] == DAY_MS
@@ -112,9 +113,9 @@ def test_a_script_on_a_terminal_is_warned_and_not_asked(shell, admin, topic, mon
     monkeypatch.setenv("PENSTOCK_COMPAT", variable)
     monkeypatch.setattr(typer, "confirm", lambda question, **_: pytest.fail(question))
     admin.create_queue(topic, dead_letter_topic=topic)
-    assert "will not find the dead letters" in shell.text("queue", "alter", topic, "--no-dead-letter-topic")[1]
+    assert "will not find the dead letters" in shell.run("queue", "alter", topic, "--no-dead-letter-topic").err
     assert not admin.describe_queue(topic).summary.settings.dead_letter_topic
-    assert "up to 6 of 10 records" in shell.text("topic", "alter", topic, *A_DAY)[1]
+    assert "up to 6 of 10 records" in shell.run("topic", "alter", topic, *A_DAY).err
     assert admin.describe_topic(topic).config.retention_ms == DAY_MS
 
 

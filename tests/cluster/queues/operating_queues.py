@@ -1,13 +1,11 @@
-"""What tests of an operator's tools share: a command line, a worker by the stub alone, and calls that go wrong."""
+"""What tests of an operator's tools share: a worker by the stub alone, and calls that go wrong."""
 
-import json
 import time
 from dataclasses import replace
 
 import grpc
 
 from penstock.client import blocking
-from penstock.client.cli import run
 from penstock.client.network.dependencies import dial
 from penstock.protocol.calls import from_call
 from penstock.v1 import queue_service_pb2 as pb
@@ -17,27 +15,6 @@ from tests.names import new_name
 from tests.waiting import wait_until
 
 FEW_PARTITIONS = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1}
-
-
-class Shell:
-    """The command line, for one cluster."""
-
-    def __init__(self, capsys, bootstrap):
-        self._capsys = capsys
-        self._bootstrap = bootstrap
-
-    def text(self, *words, code=0):
-        """Return standard output and standard error."""
-        found = run(["-b", self._bootstrap, *map(str, words)])
-        out, err = self._capsys.readouterr()
-        assert found == code, (words, out, err)
-        return out, err
-
-    def __call__(self, *words, code=0):
-        return json.loads(self.text(*words, "--format", "json", code=code)[0])
-
-    def refusal(self, *words):
-        return self(*words, code=1)["error"]["message"]
 
 
 class Jobs:

@@ -13,7 +13,8 @@ from penstock.protocol.priority_settings import PRIORITY_SETTINGS
 from penstock.protocol.reasons import Reason
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.mirrors.test_mirror_queues import has_settings
-from tests.cluster.queues.operating_queues import Jobs, Shell
+from tests.cluster.queues.operating_queues import Jobs
+from tests.commands import Commands
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -28,7 +29,7 @@ def admin(clusters):
 
 @pytest.fixture
 def shell(capsys, clusters):
-    return Shell(capsys, clusters[0].bootstrap)
+    return Commands(capsys, clusters[0].bootstrap)
 
 
 @pytest.fixture
@@ -66,11 +67,11 @@ def old_nodes(monkeypatch):
 
 def test_describe_shows_the_backlog_of_each_priority_and_nothing_new_without_any(shell, jobs):
     def texts():
-        return "".join(shell.text("queue", "describe", jobs.queue, "--format", form)[0] for form in ("json", "table"))
+        return "".join(shell.run("queue", "describe", jobs.queue, "--format", form).out for form in ("json", "table"))
 
     assert "priorit" not in texts().lower()
     words = "--priority", f"{jobs.urgent}=10", "--lower-priority-percent", 5, "--include-priority-topics"
-    out, err = shell.text("queue", "alter", jobs.queue, *words)
+    _, out, err = shell.run("queue", "alter", jobs.queue, *words)
     assert out.endswith(f"priorities {jobs.urgent}=10, 5% for lower priorities, includes priority topics\n")
     assert "warning" not in err
     jobs.until(waiting=5)
@@ -90,7 +91,7 @@ def test_describe_shows_the_backlog_of_each_priority_and_nothing_new_without_any
 def test_a_priority_without_effect_gets_a_warning(shell, jobs, words):
     target = [jobs.queue] if words[0] == "alter" else [f"{jobs.queue}-new", "--topic", jobs.topic]
     options = [f"--priority={topic}=1" for topic in (jobs.topic, jobs.urgent, "typo")]
-    _, unread, missing = shell.text("queue", *words, *target, *options)[1].splitlines()
+    _, unread, missing = shell.run("queue", *words, *target, *options).err.splitlines()
     assert f"does not read topic {jobs.urgent} yet" in unread
     assert "topic typo has a priority, but does not exist" in missing
 
@@ -98,14 +99,14 @@ def test_a_priority_without_effect_gets_a_warning(shell, jobs, words):
 @pytest.mark.parametrize("start", ["earliest", "latest"])
 def test_the_warning_says_if_jobs_are_skipped_until_a_worker_names_the_topic(shell, jobs, start):
     options = [f"--priority={topic}=1" for topic in (jobs.topic, jobs.urgent, "later")]
-    warnings = shell.text("queue", "alter", jobs.queue, "--start", start, *options)[1].splitlines()[1:]
+    warnings = shell.run("queue", "alter", jobs.queue, "--start", start, *options).err.splitlines()[1:]
     assert ["are skipped" in one for one in warnings] == [start == "latest"] * 2
 
 
 @pytest.mark.parametrize("option", ["--priority={}=0", "--no-include-priority-topics"])
 def test_jobs_that_are_no_longer_included_get_a_warning(admin, shell, jobs, option):
     def warnings(*words):
-        return shell.text("queue", "alter", jobs.queue, *words)[1].splitlines()[1:]
+        return shell.run("queue", "alter", jobs.queue, *words).err.splitlines()[1:]
 
     admin.alter_queue(jobs.queue, priorities={jobs.urgent: 10, "later": 1}, include_priority_topics=True)
     jobs.until(waiting=5)
@@ -118,7 +119,7 @@ def test_jobs_that_are_no_longer_included_get_a_warning(admin, shell, jobs, opti
 
 @pytest.mark.parametrize("words", ["a", "a=", "a=1.5", "a=1001", "=1", "a/b=1", "a=1 --priority a=2"])
 def test_a_bad_priority_is_a_usage_error(shell, words):
-    assert "--priority" in shell.text("queue", "alter", "any", "--priority", *words.split(), code=2)[1]
+    assert "--priority" in shell.run("queue", "alter", "any", "--priority", *words.split(), code=2).err
 
 
 @pytest.mark.parametrize(
@@ -163,7 +164,7 @@ def test_a_restore_brings_the_priorities_under_the_new_names(admin, shell, jobs,
     assert "priorities" in stored["other_topics"][0]  # it says that the queue comes back without these
     renamed = f"{jobs.urgent}-new"
     words = "--topics", f"{jobs.queue}-*", "--rename", f"{jobs.urgent}={renamed}"
-    assert "comes back without" not in "".join(shell.text("backup", "restore", tmp_path, *words))
+    assert "comes back without" not in shell.run("backup", "restore", tmp_path, *words).output
     assert admin.describe_queue(jobs.queue).summary.settings == replace(saved, priorities={renamed: 10, "later": -1})
     assert sorted(job.topic for job in jobs.take(5)) == [jobs.topic] * 3 + [renamed] * 2
 
@@ -172,7 +173,7 @@ def test_a_restore_gives_no_priority_to_a_live_topic_that_it_would_include(admin
     admin.create_topic(jobs.urgent, 1)
     with blocking.Producer(jobs.bootstrap) as producer:
         producer.send(jobs.urgent, b"live")
-    text = "".join(shell.text("backup", "restore", tmp_path, "--topics", jobs.topic, "--topics", jobs.dead))
+    text = shell.run("backup", "restore", tmp_path, "--topics", jobs.topic, "--topics", jobs.dead).output
     assert admin.describe_queue(jobs.queue).summary.settings == replace(saved, priorities={"later": -1})
     assert f"gives no priority to {jobs.urgent}" in text
     assert [job.topic for job in jobs.take(3)] == [jobs.topic] * 3
@@ -181,7 +182,7 @@ def test_a_restore_gives_no_priority_to_a_live_topic_that_it_would_include(admin
 @pytest.mark.usefixtures("saved")
 def test_a_restore_to_older_nodes_says_what_it_leaves_out(shell, jobs, old_nodes, tmp_path):
     old_nodes.append(True)
-    text = "".join(shell.text("backup", "restore", tmp_path))
+    text = shell.run("backup", "restore", tmp_path).output
     assert "comes back without its priorities" in text
     assert "only the jobs of the topics that they name" in text
     jobs.until(waiting=5)

@@ -30,8 +30,9 @@ from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, lost_answer, tapped
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, lost_answer, tapped
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, seconds
+from tests.commands import Commands
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -59,7 +60,7 @@ def jobs(bootstrap):
 
 @pytest.fixture
 def shell(capsys, bootstrap):
-    return Shell(capsys, bootstrap)
+    return Commands(capsys, bootstrap)
 
 
 def test_a_queue_from_creation_to_deletion(shell, admin, jobs):
@@ -69,7 +70,7 @@ def test_a_queue_from_creation_to_deletion(shell, admin, jobs):
     admin.create_topic(jobs.dead, 1)
     assert shell(*create, "--dry-run")["dry_run"]
     assert "penstock queue list" in shell.refusal("queue", "describe", jobs.queue)
-    out, _ = shell.text(*create, "--lease", "1m30s", "--start", "-2h")
+    out = shell.run(*create, "--lease", "1m30s", "--start", "-2h").out
     assert f"lease 90s, max deliveries 5, dead letters to {jobs.dead}, ordered by key, start -2h" in out
     assert "penstock queue alter" in shell.refusal(*create)
     assert shell(*create, "--if-not-exists")["settings"]["lease_ms"] == 90_000
@@ -97,19 +98,19 @@ def test_counts_workers_and_leases(shell, admin, jobs, monkeypatch):
     jobs.settle(taken[5:7], AGAIN, delay=seconds(3600))
     jobs.take(2, "evil\x1b[2J\nname")
     jobs.until(waiting=10, given_up=1, dying=0)
-    assert re.search(rf"{jobs.queue} +{jobs.topic} +2 +10 +5 +2 +2 +4 +1 +\d", shell.text("queue", "list")[0])
-    out, _ = shell.text("queue", "describe", jobs.queue)
+    assert re.search(rf"{jobs.queue} +{jobs.topic} +2 +10 +5 +2 +2 +4 +1 +\d", shell.run("queue", "list").out)
+    out = shell.run("queue", "describe", jobs.queue).out
     assert "now: 10 waiting (2 put back, 2 delayed), 5 taken, the oldest is" in out
     assert re.search(r"^evil\\x1b\[2J\\nname +2 ", out, re.MULTILINE)
     (found,) = [one for one in shell("queue", "describe", "--all")["queues"] if one["queue"] == jobs.queue]
     assert [(one["start_offset"], one["end_offset"], one["leased"]) for one in found["partitions"]] == [(5, 20, 5)]
-    head, row = shell.text("queue", "describe", jobs.queue, "--format", "tsv")[0].splitlines()
+    head, row = shell.run("queue", "describe", jobs.queue, "--format", "tsv").out.splitlines()
     assert int(dict(zip(head.split("\t"), row.split("\t"), strict=True))["oldest"]) >= found["oldest_age_ms"]
     monkeypatch.setattr(queues, "PAGE_SIZE", 2)
     listed = shell("queue", "leases", jobs.queue, "--limit", 4)
     assert ([one["offset"] for one in listed["leases"]], listed["more"]) == ([7, 8, 9, 10], True)
     assert [one.offset for one in admin.list_leases(jobs.queue, worker="first")] == [7, 8, 9]
-    assert "holds no job" in shell.text("queue", "leases", jobs.queue, "--worker", "third")[0]
+    assert "holds no job" in shell.run("queue", "leases", jobs.queue, "--worker", "third").out
 
 
 def test_a_queue_that_stands_still_says_why(shell, admin, jobs):
@@ -117,10 +118,10 @@ def test_a_queue_that_stands_still_says_why(shell, admin, jobs):
     admin.delete_topic(jobs.dead)
     jobs.settle(taken[:1], GIVE_UP)
     wait_until(lambda: admin.describe_queue(jobs.queue).summary.dead_letter_error)
-    out, err = shell.text("queue", "list")
+    _, out, err = shell.run("queue", "list")
     assert "full, dead letters stuck" in out
     assert f"penstock queue describe {jobs.queue}" in err
-    out, _ = shell.text("queue", "describe", jobs.queue)
+    out = shell.run("queue", "describe", jobs.queue).out
     assert "full: 3 jobs open (2 taken, 1 given up), and the limit is 3" in out
     assert "1 dead letter cannot be written" in out
     assert f"penstock topic create {jobs.dead}" in out
@@ -131,13 +132,13 @@ def test_retry(shell, admin, jobs):
     jobs.settle(jobs.create(admin, 6).take(6), GIVE_UP)
     jobs.until(given_up=6, dying=0)
     assert shell("queue", "retry", jobs.queue, "--dry-run")["retried"] == 6
-    assert "1 job of queue" in shell.text("queue", "retry", jobs.queue, "--max-jobs", 1)[0]
+    assert "1 job of queue" in shell.run("queue", "retry", jobs.queue, "--max-jobs", 1).out
     admin.alter_queue(jobs.queue, max_open=3)
-    assert "run it again" in shell.text("queue", "retry", jobs.queue, code=1)[0]
+    assert "run it again" in shell.run("queue", "retry", jobs.queue, code=1).out
     assert jobs.take_all(3) == [(0, 1), (1, 1), (2, 1)]
     admin.alter_queue(jobs.queue, max_open=10)
     assert admin.retry_jobs(jobs.queue) == RetriedJobs(3, 0, more=False)
-    assert "no dead letters" in shell.text("queue", "retry", jobs.queue)[0]
+    assert "no dead letters" in shell.run("queue", "retry", jobs.queue).out
 
 
 def test_a_retry_goes_on_while_there_is_room_and_ends_although_jobs_fail_again(bootstrap, admin, jobs):
@@ -164,7 +165,7 @@ def test_a_retry_goes_on_while_there_is_room_and_ends_although_jobs_fail_again(b
 
 def test_purge_drops_what_was_confirmed(shell, admin, jobs, monkeypatch):
     jobs.create(admin, 5)
-    assert "confirm with --yes" in shell("queue", "purge", jobs.queue, code=2)["error"]["message"]
+    assert "confirm with --yes" in shell.refusal("queue", "purge", jobs.queue, code=2)
     assert "no jobs from a topic 'other'" in shell.refusal("queue", "purge", jobs.queue, "--topic", "other")
     assert shell("queue", "purge", jobs.queue, "--topic", jobs.topic, "--dry-run")["purged"] == 5
     monkeypatch.setattr("penstock.client.cli.queues.jobs.confirm", lambda *_: jobs.send(2))
@@ -193,7 +194,8 @@ def test_a_purge_whose_answer_is_lost_spares_newer_jobs(bootstrap, admin, jobs):
 def test_single_jobs_are_found_dropped_retried_and_released(shell, admin, jobs):
     def change(action, *offsets, worker=(), code=0):
         named = (f"{jobs.topic}:0:{offset}" for offset in offsets)
-        found = shell("queue", "job", action, jobs.queue, *named, *worker, code=code)["jobs"]
+        done = shell.run("queue", "job", action, jobs.queue, *named, *worker, "--format", "json", code=code)
+        found = done.json["jobs"]
         return [(one["offset"], one["state"], one["changed"]) for one in found]
 
     taken = sorted(jobs.create(admin, 7).take(7, "ada"), key=lambda job: job.offset)
@@ -202,7 +204,7 @@ def test_single_jobs_are_found_dropped_retried_and_released(shell, admin, jobs):
     jobs.until(given_up=3, dying=0)
     listed = shell("queue", "leases", jobs.queue, "--all")["leases"]
     assert [(one["state"], bool(one["due_ms"])) for one in listed] == [("delayed", True)] * 2 + [("leased", False)] * 2
-    assert re.search(r" 3 +1 +- +delayed +20\S+Z", shell.text("queue", "leases", jobs.queue, "--all")[0])
+    assert re.search(r" 3 +1 +- +delayed +20\S+Z", shell.run("queue", "leases", jobs.queue, "--all").out)
     assert change("drop", 0, 3, 5, code=1) == [(0, "dead", True), (3, "delayed", True), (5, "leased", False)]
     assert change("retry", 1, 4) == [(1, "dead", True), (4, "delayed", True)]
     assert "name the worker" in shell.refusal("queue", "job", "release", jobs.queue, f"{jobs.topic}:0:5")
@@ -240,7 +242,7 @@ def test_a_job_whose_letter_is_too_large_is_dropped_and_frees_its_key(bootstrap,
     jobs.settle(jobs.take(1), GIVE_UP)
     wait_until(lambda: admin.list_leases(jobs.queue, all_open=True), lambda found: found[0].state == "oversized")
     drop = "queue", "job", "drop", jobs.queue, f"{jobs.topic}:0:0"
-    assert "dry run: no job was changed" in shell.text(*drop, "--dry-run")[1]
+    assert "dry run: no job was changed" in shell.run(*drop, "--dry-run").err
     assert shell(*drop)["jobs"][0]["state"] == "oversized"
     assert jobs.take_all(1) == [(1, 1)]
     jobs.until(done=1, given_up=1, dying=0, open=0)
@@ -249,7 +251,7 @@ def test_a_job_whose_letter_is_too_large_is_dropped_and_frees_its_key(bootstrap,
 def test_a_job_that_is_taken_is_not_dropped_without_its_worker_and_the_command_says_so(shell, admin, jobs):
     jobs.create(admin, 1)
     jobs.take(1)
-    assert "only with --worker" in shell.text("queue", "job", "drop", jobs.queue, f"{jobs.topic}:0:0", code=1)[1]
+    assert "only with --worker" in shell.run("queue", "job", "drop", jobs.queue, f"{jobs.topic}:0:0", code=1).err
 
 
 def test_bad_requests_for_single_jobs_change_nothing(shell, admin, jobs):
@@ -265,7 +267,7 @@ def test_bad_requests_for_single_jobs_change_nothing(shell, admin, jobs):
     ):
         with pytest.raises(PenstockError, match=text):
             admin.change_jobs(jobs.queue, action, named)
-    assert "mails:0:17" in shell("queue", "job", "drop", jobs.queue, f"{jobs.topic}:0", code=2)["error"]["message"]
+    assert "mails:0:17" in shell.refusal("queue", "job", "drop", jobs.queue, f"{jobs.topic}:0", code=2)
     assert jobs.take_all(1) == [(0, 1)]
 
 
@@ -310,7 +312,7 @@ def test_reset(shell, admin, jobs):
     assert offsets("--to", "-1h", "--dry-run") == [(0, 0), (1, 0)]
     assert "above the end 4" in shell.refusal(*reset, "--to", 7, "--yes")
     assert "has no partition 2" in shell.refusal(*reset, "--to", 0, "--topic", f"{jobs.topic}:2")
-    assert "confirm with --yes" in shell(*reset, "--to", "latest", code=2)["error"]["message"]
+    assert "confirm with --yes" in shell.refusal(*reset, "--to", "latest", code=2)
     jobs.until(waiting=14)
     assert shell(*reset, "--forget", "--topic", jobs.topic, "--yes")["forgotten"] == [jobs.topic]
     assert "name one with --topic" in shell.refusal(*reset, "--to", "latest")
@@ -324,11 +326,11 @@ def test_reset(shell, admin, jobs):
 def test_consume_works_a_queue_off(shell, admin, jobs):
     jobs.settle(jobs.create(admin, 250).take(1), AGAIN, delay=seconds(3600))
     consume = ("consume", jobs.topic, "--queue", jobs.queue)
-    assert shell.text(*consume, "--max-records", 3)[0].split() == ["1", "2", "3"]
+    assert shell.run(*consume, "--max-records", 3).out.split() == ["1", "2", "3"]
     jobs.until(done=3, leased=0, put_back=1)
-    assert sorted(map(int, shell.text(*consume, "--exit-at-end")[0].split())) == list(range(4, 250))
+    assert sorted(map(int, shell.run(*consume, "--exit-at-end").out.split())) == list(range(4, 250))
     jobs.until(done=249, leased=0, waiting=1)
-    assert len(shell.text("consume", jobs.topic, "--queue", f"{jobs.queue}-new", "--exit-at-end")[0].split()) == 250
+    assert len(shell.run("consume", jobs.topic, "--queue", f"{jobs.queue}-new", "--exit-at-end").out.split()) == 250
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs a device that is always full")
@@ -363,7 +365,7 @@ def test_consume_keeps_its_lease_while_the_output_is_slow(shell, admin, jobs, mo
     printed, lease_s = [], 14  # half of it is left when it is extended, and outlasts a stall of this process
     jobs.create(admin, 3, lease_ms=1000 * lease_s)
     monkeypatch.setattr("penstock.client.cli.records.consume._RecordPrinter.write", write)
-    shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
+    shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
     assert sorted(printed) == [b"0", b"1", b"2"]
     jobs.until(done=3, expired=0)
 
@@ -374,7 +376,7 @@ def test_consume_ends_when_jobs_wait_behind_delayed_ones(bootstrap, shell, admin
     with blocking.Producer(bootstrap) as producer:
         producer.send(jobs.topic, b"later", key=b"k", headers=[not_before(timedelta(days=1))])
         producer.send(jobs.topic, b"behind", key=b"k")
-    assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
+    assert shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end").out.split() == ["0"]
     jobs.until(waiting=2, delayed=1)
 
 
@@ -385,10 +387,10 @@ def test_consume_warns_when_it_ends_at_an_open_transaction(bootstrap, shell, adm
         transaction.send_and_wait(jobs.topic, b"open")
         with blocking.Producer(bootstrap) as other:
             other.send(jobs.topic, b"behind")
-        assert shell.text(*consume)[0].split() == ["0"]
+        assert shell.run(*consume).out.split() == ["0"]
         assert f"an open transaction ends reading in {jobs.topic}-0, and 2 offsets" in caplog.text
     wait_until(lambda: admin.list_offsets(jobs.topic, isolation="read_committed")[0].offset > 2)
-    assert sorted(shell.text(*consume)[0].split()) == ["behind", "open"]
+    assert sorted(shell.run(*consume).out.split()) == ["behind", "open"]
     assert caplog.text.count("open transaction") == 1
 
 
@@ -408,7 +410,7 @@ def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, mo
     jobs.send(1)  # a queue without workers looks at its topic once a second
     monkeypatch.setattr(QueueCoordinatorClient, "prepare", late)
     monkeypatch.setattr(Admin, "describe_queue", described)
-    assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
+    assert shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end").out.split() == ["0"]
 
 
 def test_consume_does_not_end_while_the_leader_of_its_jobs_is_silent(start_cluster, capsys, monkeypatch):
@@ -431,8 +433,8 @@ def test_consume_does_not_end_while_the_leader_of_its_jobs_is_silent(start_clust
         producer.send("jobs", b"0")
     cluster.signal(leader, signal.SIGSTOP)
     monkeypatch.setattr(Admin, "describe_queue", described)
-    shell = Shell(capsys, cluster.plan.nodes[state.leader - 1].client)
-    assert shell.text("consume", "jobs", "--queue", "jobs", "--exit-at-end")[0].split() == ["0"]
+    shell = Commands(capsys, cluster.plan.nodes[state.leader - 1].client)
+    assert shell.run("consume", "jobs", "--queue", "jobs", "--exit-at-end").out.split() == ["0"]
 
 
 def test_what_admin_refuses(admin, jobs):
@@ -464,9 +466,9 @@ def test_finished_records_go_on_request_and_describe_says_what_keeps_the_rest(ad
     jobs.settle(taken[4:])
     setting = "--config", "finished_retention_ms=0"
     assert "no effect" in shell.refusal("topic", "alter", jobs.topic, *setting, "--config", "cleanup_policy=compact")
-    assert "what its queues have finished" in shell.text("topic", "alter", jobs.topic, *setting)[1]
+    assert "what its queues have finished" in shell.run("topic", "alter", jobs.topic, *setting).err
     why = f"partition 0 is kept from offset 3: queue {jobs.queue!r} has given up the job there"
-    wait_until(lambda: shell.text("topic", "describe", jobs.topic)[0], lambda text: why in text)
+    wait_until(lambda: shell.run("topic", "describe", jobs.topic).out, lambda text: why in text)
     wait_until(lambda: admin.list_logs(topics=[jobs.topic])[0].logs[0].log_start_offset == 3)
     assert admin.retry_jobs(jobs.queue).retried == 1
 
@@ -475,10 +477,10 @@ def test_commands_that_can_let_records_go_say_so(admin, jobs, shell):
     jobs.create(admin, 1)
     forget = "reset", "--topic", jobs.topic, "--forget"
     for verb, *options in (("purge",), ("reset", "--to", "latest"), forget, ("delete",)):
-        assert "finished_retention_ms deletes" in shell("queue", verb, jobs.queue, *options, code=2)["error"]["message"]
+        assert "finished_retention_ms deletes" in shell.refusal("queue", verb, jobs.queue, *options, code=2)
     alter = "queue", "alter", jobs.queue
-    assert "letters" not in shell.text(*alter, "--dead-letter-topic", jobs.dead)[1]
+    assert "letters" not in shell.run(*alter, "--dead-letter-topic", jobs.dead).err
     admin.create_topic(other := f"{jobs.dead}-2", 1)
-    assert f"dead letters in {jobs.dead}. A topic with finished" in shell.text(*alter, "--dead-letter-topic", other)[1]
-    assert f"dead letters in {other}." in shell.text(*alter, "--no-dead-letter-topic")[1]
-    assert "letters" not in shell.text(*alter, "--dead-letter-topic", other)[1]
+    assert f"dead letters in {jobs.dead}. A topic with finished" in shell.run(*alter, "--dead-letter-topic", other).err
+    assert f"dead letters in {other}." in shell.run(*alter, "--no-dead-letter-topic").err
+    assert "letters" not in shell.run(*alter, "--dead-letter-topic", other).err

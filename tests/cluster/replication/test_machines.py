@@ -11,10 +11,10 @@ from penstock.client import Admin, Producer
 from penstock.client.local import cluster as local
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_config
 from penstock.client.local.ports import free_ports
-from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.commands import Commands
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
 
@@ -58,7 +58,7 @@ async def lose_the_controllers_machine(cluster: local.DevCluster) -> str:
 
 
 def test_acknowledged_records_survive_a_machine(cluster: local.DevCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    penstock = Commands(cluster, capsys)
+    penstock = Commands(capsys, cluster.bootstrap)
     penstock("topic", "create", "orders", "--partitions", "12")
     asyncio.run(healthy(cluster))
     assert penstock("cluster", "restart-check", "--machine", "a")["node_ids"] == [1, 4]

@@ -12,7 +12,7 @@ from penstock.protocol.reasons import Reason
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic, healthy, read_all
 from tests.cluster.writing import Writer, check
-from tests.forks import program
+from tests.commands import Result, run_process_async
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -31,17 +31,8 @@ def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:
     return start_cluster(shutdown_grace_ms=60_000, **CALM)
 
 
-async def penstock(cluster: DevCluster, *arguments: str) -> tuple[int, str, str]:
-    command = (*program("penstock.client.cli"), *arguments, "-b", cluster.bootstrap)
-    pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.DEVNULL, stdout=pipe, stderr=pipe)
-    try:
-        out, err = await asyncio.wait_for(process.communicate(), WAIT_S)
-    finally:
-        if process.returncode is None:
-            process.kill()
-    assert process.returncode is not None
-    return process.returncode, out.decode(), err.decode()
+async def penstock(cluster: DevCluster, *arguments: str) -> Result:
+    return await run_process_async(*arguments, "-b", cluster.bootstrap, code=None, timeout_s=WAIT_S)
 
 
 async def leave_free_room(admin: Admin, producer: Producer, node_id: int) -> None:

@@ -3,9 +3,9 @@
 import asyncio
 import json
 import re
-from asyncio.subprocess import PIPE
 from collections.abc import Callable
 from dataclasses import dataclass, make_dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,11 +27,10 @@ from penstock.client import (
     UnknownSchemaError,
     UnknownTopicError,
     blocking,
-    cli,
 )
 from penstock.client.local.cluster import DevCluster
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
-from tests.forks import program
+from tests.commands import Result, run_command, run_process_async
 
 pytestmark = pytest.mark.first
 
@@ -351,17 +350,11 @@ def changed(**added: Any) -> dict[str, Any]:
 @pytest.fixture
 def penstock(
     bootstrap: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> Callable[..., tuple[int, str, str]]:
-    """Runs a command. Returns its exit code, output and errors."""
+) -> Callable[..., Result]:
+    """Runs `penstock schema`."""
     monkeypatch.setenv("PENSTOCK_BOOTSTRAP", bootstrap)
     monkeypatch.chdir(tmp_path)
-
-    def run(*arguments: str) -> tuple[int, str, str]:
-        code = cli.run(["schema", *arguments])
-        out, err = capsys.readouterr()
-        return code, out, err
-
-    return run
+    return partial(run_command, capsys, "schema", code=None)
 
 
 def test_a_file_is_checked_and_registered(penstock: Any, topic: str) -> None:
@@ -433,8 +426,7 @@ async def test_consume_shows_records_as_json(bootstrap: str, topic: str) -> None
 
     async def consumed(*options: str) -> list[str]:
         arguments = ["consume", topic, "-b", bootstrap, "--from-beginning", "--exit-at-end", "--decode", *options]
-        process = await asyncio.create_subprocess_exec(*program("penstock.client.cli"), *arguments, stdout=PIPE)
-        return (await process.communicate())[0].decode(errors="replace").splitlines()
+        return (await run_process_async(*arguments, code=None, text=False)).out.decode(errors="replace").splitlines()
 
     assert await consumed() == [
         '{"number": 0, "item": "apple"}',

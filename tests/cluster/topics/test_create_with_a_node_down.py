@@ -7,8 +7,8 @@ import pytest
 
 from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.commands import Commands
 from tests.cluster.reading import POLL_S, healthy
+from tests.commands import Commands
 
 pytestmark = pytest.mark.long
 
@@ -19,7 +19,7 @@ DOWN = 2
 def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is_back(
     calm_cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster, penstock = calm_cluster, Commands(calm_cluster, capsys)
+    cluster, penstock = calm_cluster, Commands(capsys, calm_cluster.bootstrap)
     asyncio.run(healthy(cluster))
     cluster.kill(DOWN)
     while not any(one["fenced"] for one in penstock("broker", "list")["brokers"]):
@@ -55,7 +55,7 @@ def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is
 def test_a_topic_that_was_deleted_while_a_node_was_down_leaves_nothing_there(
     calm_cluster: DevCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster, penstock = calm_cluster, Commands(calm_cluster, capsys)
+    cluster, penstock = calm_cluster, Commands(capsys, calm_cluster.bootstrap)
     asyncio.run(healthy(cluster))
     penstock("topic", "create", "secrets", "--replication-factor", "3")
     with blocking.Producer(cluster.bootstrap) as producer:

@@ -7,8 +7,8 @@ import pytest
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from penstock.client import blocking
-from penstock.client.cli import run
 from penstock.client.schemas.codec import head_of
+from tests.commands import run_command
 
 pytestmark = pytest.mark.long
 
@@ -56,17 +56,16 @@ class Topic:
 
     def produce(self, lines: list[str], *options: str) -> tuple[int, str]:
         self._file.write_text("".join(f"{line}\n" for line in lines))
-        return run(("produce", self.name, str(self._file), "-b", self.node, *options)), self._capfd.readouterr().err
+        code, _, err = run_command(self._capfd, "produce", self.name, self._file, "-b", self.node, *options, code=None)
+        return code, err
 
     def send(self, *values: bytes) -> None:
         with blocking.Producer(self.node) as producer:
             producer.send_many_nowait(self.name, values)
 
     def decoded(self, *options: str) -> list[str]:
-        assert not run(
-            ("consume", self.name, "-b", self.node, "--from-beginning", "--exit-at-end", "--decode", *options)
-        )
-        return self._capfd.readouterr().out.splitlines()
+        command = "consume", self.name, "-b", self.node, "--from-beginning", "--exit-at-end", "--decode"
+        return run_command(self._capfd, *command, *options).out.splitlines()
 
 
 @pytest.fixture

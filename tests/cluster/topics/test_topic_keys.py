@@ -18,7 +18,7 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.keys import partition_of
 from tests.cluster.conftest import CALM
-from tests.cluster.groups.test_group_commands import Program
+from tests.commands import Commands
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -61,13 +61,13 @@ def fill(bootstrap: str) -> None:
 @pytest.fixture
 def penstock(
     boot: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> Iterator[Program]:
+) -> Iterator[Commands]:
     monkeypatch.setenv("PENSTOCK_HOME", str(tmp_path))
     monkeypatch.setenv("PENSTOCK_BOOTSTRAP", boot)
     monkeypatch.setenv("COLUMNS", "80")
-    program = Program(capsys)
-    yield program
-    program.end()
+    commands = Commands(capsys)
+    yield commands
+    commands.end()
 
 
 def read(boot: str, topic: str) -> list[Record]:
@@ -89,8 +89,8 @@ def by_key(records: list[Record]) -> dict[bytes | None, list[object]]:
     return found
 
 
-def test_all_records_are_counted_exactly_and_the_heavy_key_is_named(penstock: Program) -> None:
-    found = penstock.json("topic", "keys", "skewed", "--all")
+def test_all_records_are_counted_exactly_and_the_heavy_key_is_named(penstock: Commands) -> None:
+    found = penstock("topic", "keys", "skewed", "--all")
     assert (found["record_count"], found["records_read"], found["is_complete"]) == (RECORDS, RECORDS, True)
     heavy, at = found["keys"][0], partition_of(b"eu", 4)
     assert (heavy["key"], heavy["records_share"], heavy["partition"]) == ("eu", 0.6, at)
@@ -98,54 +98,54 @@ def test_all_records_are_counted_exactly_and_the_heavy_key_is_named(penstock: Pr
     assert f"key `eu` has 60 % of the records: partition {at} will be the limit" in found["advice"][0]["text"]
 
 
-def test_a_sample_says_nearly_the_same(penstock: Program) -> None:
-    found = penstock.json("topic", "keys", "skewed", "--sample", "900")
+def test_a_sample_says_nearly_the_same(penstock: Commands) -> None:
+    found = penstock("topic", "keys", "skewed", "--sample", "900")
     assert not found["is_complete"]
     assert 600 <= found["records_read"] < RECORDS * 3 // 4
     assert found["record_count"] == RECORDS
     assert 0.5 < found["keys"][0]["records_share"] < 0.7
 
 
-def test_a_terminal_and_a_spreadsheet_only_show_keys(penstock: Program) -> None:
-    shown = penstock("topic", "keys", "skewed")
+def test_a_terminal_and_a_spreadsheet_only_show_keys(penstock: Commands) -> None:
+    shown = penstock.text("topic", "keys", "skewed")
     assert "\x1b" not in shown
     assert r"\x1b[31mred" in shown
     assert max(map(len, shown.splitlines())) <= 80
-    assert f"\n'{FORMULA}," in penstock("topic", "keys", "skewed", "--format", "csv")
-    assert f"\n{FORMULA}\t" in penstock("topic", "keys", "skewed", "--format", "tsv")
+    assert f"\n'{FORMULA}," in penstock.text("topic", "keys", "skewed", "--format", "csv")
+    assert f"\n{FORMULA}\t" in penstock.text("topic", "keys", "skewed", "--format", "tsv")
 
 
-def test_topics_without_keys_or_records(penstock: Program) -> None:
-    found = penstock.json("topic", "keys", "unkeyed")
+def test_topics_without_keys_or_records(penstock: Commands) -> None:
+    found = penstock("topic", "keys", "unkeyed")
     assert (found["keyless_share"], found["different_keys"], found["keys"]) == (1, 0, [])
     assert "NO_KEYS" in [one["finding"] for one in found["advice"]]
-    assert penstock.json("topic", "keys", "empty")["advice"][0]["finding"] == "EMPTY"
-    assert "no records" in penstock("topic", "keys", "empty")
+    assert penstock("topic", "keys", "empty")["advice"][0]["finding"] == "EMPTY"
+    assert "no records" in penstock.text("topic", "keys", "empty")
 
 
-def test_partitions_are_added_without_a_question_only_if_no_order_is_lost(penstock: Program, boot: str) -> None:
+def test_partitions_are_added_without_a_question_only_if_no_order_is_lost(penstock: Commands, boot: str) -> None:
     with blocking.Admin(boot) as admin, blocking.Producer(boot) as producer:
         admin.create_topic("growing", 2)
         add = ("topic", "add-partitions", "growing", "--partitions")
-        assert penstock(*add, "3").startswith("topic growing extended: 3 partitions")
+        assert penstock.text(*add, "3").startswith("topic growing extended: 3 partitions")
         for number in range(300):
             producer.send("growing", b"", key=b"%d" % number)
         producer.flush()
-        refused = penstock.json(*add, "6", code=2)["error"]
+        refused = penstock(*add, "6", code=2)["error"]
         assert "copy the topic: `penstock topic copy growing growing-6 --partitions 6`" in refused["message"]
         assert "queues" not in refused["message"]
         admin.create_queue("in-order", ["growing"], ordered=True)
         admin.create_queue("any-order", ["growing"])
-        assert "Ordered queues (in-order) could give" in penstock.json(*add, "6", code=2)["error"]["message"]
+        assert "Ordered queues (in-order) could give" in penstock(*add, "6", code=2)["error"]["message"]
         assert len(admin.describe_topic("growing").partitions) == 3
         moved = sum(partition_of(b"%d" % number, 3) != partition_of(b"%d" % number, 6) for number in range(300))
-        assert penstock.json(*add, "6", "--dry-run")["moved_keys_share"] == round(moved / 300, 6)
+        assert penstock(*add, "6", "--dry-run")["moved_keys_share"] == round(moved / 300, 6)
         assert len(admin.describe_topic("growing").partitions) == 3
-        penstock(*add, "6", "--yes")
+        penstock.text(*add, "6", "--yes")
         assert len(admin.add_partitions("growing", 7).partitions) == 7, "programs are not asked"
 
 
-def test_a_killed_copy_goes_on_and_puts_each_key_into_one_partition_in_order(penstock: Program, boot: str) -> None:
+def test_a_killed_copy_goes_on_and_puts_each_key_into_one_partition_in_order(penstock: Commands, boot: str) -> None:
     def publish(begin: int, end: int) -> None:
         for number in range(begin, end):
             value = None if number % 50 == 0 else b"%d" % number
@@ -173,15 +173,15 @@ def test_a_killed_copy_goes_on_and_puts_each_key_into_one_partition_in_order(pen
         process.send_signal(signal.SIGKILL)  # probably in the middle of a transaction
         process.wait()
         publish(9000, 9500)
-    assert "to new (5 partitions)" in penstock(*copy)
+    assert "to new (5 partitions)" in penstock.text(*copy)
     old, new = read(boot, "old"), read(boot, "new")
     assert len(new) == 9500
     assert by_key(new) == by_key(sorted(old, key=lambda record: record.timestamp_ms))
     assert all(record.partition == partition_of(record.key or b"", 5) for record in new)
-    assert json.loads(penstock(*copy, "--format", "json"))["records"] == 0
+    assert json.loads(penstock.text(*copy, "--format", "json"))["records"] == 0
 
 
-def test_a_copy_that_follows_ends_in_order(penstock: Program, boot: str) -> None:
+def test_a_copy_that_follows_ends_in_order(penstock: Commands, boot: str) -> None:
     process = penstock.start("topic", "copy", "unkeyed", "followed", "--follow")
     with blocking.Admin(boot) as admin:
         while not any(topic.name == "followed" for topic in admin.list_topics()):
@@ -196,28 +196,28 @@ def test_a_copy_that_follows_ends_in_order(penstock: Program, boot: str) -> None
     )
 
 
-def test_records_of_others_are_not_mixed_with_a_copy_by_mistake(penstock: Program, boot: str) -> None:
+def test_records_of_others_are_not_mixed_with_a_copy_by_mistake(penstock: Commands, boot: str) -> None:
     with blocking.Admin(boot) as admin:
         admin.create_topic("taken")
-    penstock("topic", "copy", "empty", "taken")
+    penstock.text("topic", "copy", "empty", "taken")
     with blocking.Producer(boot) as producer:
         producer.send_and_wait("taken", b"mine")
-    assert "has records that no known copy" in penstock("topic", "copy", "unkeyed", "taken", code=2)
+    assert "has records that no known copy" in penstock.text("topic", "copy", "unkeyed", "taken", code=2)
     assert [record.value for record in read(boot, "taken")] == [b"mine"]
-    penstock("topic", "copy", "unkeyed", "taken", "--yes")
+    penstock.text("topic", "copy", "unkeyed", "taken", "--yes")
     assert len(read(boot, "taken")) == RECORDS + 1
-    assert "itself" in penstock("topic", "copy", "taken", "taken", code=2)
-    assert "instead of 3" in penstock("topic", "copy", "unkeyed", "taken", "--partitions", "3", code=1)
+    assert "itself" in penstock.text("topic", "copy", "taken", "taken", code=2)
+    assert "instead of 3" in penstock.text("topic", "copy", "unkeyed", "taken", "--partitions", "3", code=1)
 
 
-def test_a_copy_has_the_settings_of_its_source(penstock: Program, boot: str) -> None:
+def test_a_copy_has_the_settings_of_its_source(penstock: Commands, boot: str) -> None:
     with blocking.Admin(boot) as admin:
         admin.create_topic("stamped", 2, config={"timestamp_type": "append", "retention_ms": 10**12})
         with blocking.Producer(boot) as producer:
             stamp = producer.send_and_wait("stamped", b"", key=b"k", timestamp_ms=5)
-        assert "could copy up to 1 record" in penstock("topic", "copy", "stamped", "later", "--dry-run")
+        assert "could copy up to 1 record" in penstock.text("topic", "copy", "stamped", "later", "--dry-run")
         assert not [topic for topic in admin.list_topics() if topic.name == "later"]
-        penstock("topic", "copy", "stamped", "later")
+        penstock.text("topic", "copy", "stamped", "later")
         config = admin.describe_topic("later").config
     assert (config.retention_ms, config.timestamp_type) == (10**12, "create")
     assert stamp.offset == 0
@@ -226,7 +226,7 @@ def test_a_copy_has_the_settings_of_its_source(penstock: Program, boot: str) -> 
     ]
 
 
-def test_records_that_wait_for_those_of_an_open_transaction_are_not_passed_over(penstock: Program, boot: str) -> None:
+def test_records_that_wait_for_those_of_an_open_transaction_are_not_passed_over(penstock: Commands, boot: str) -> None:
     copy = ("topic", "copy", "held", "ordered", "--partitions", "1")
     with (
         blocking.Admin(boot) as admin,
@@ -248,16 +248,16 @@ def test_records_that_wait_for_those_of_an_open_transaction_are_not_passed_over(
             out, err = process.communicate()
             assert (process.returncode, out.partition(" from")[0]) == (130, "copied 2 records"), err
             assert "run the same command again" in err
-    penstock(*copy)
+    penstock.text(*copy)
     assert [record.value for record in read(boot, "ordered")] == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_the_guide_shows_what_the_commands_do(penstock: Program) -> None:
+def test_the_guide_shows_what_the_commands_do(penstock: Commands) -> None:
     """But for the sizes on the disk, which depend on the batches."""
     examples = re.findall(r"^\$ penstock (.*)\n((?:.*\n)*?)```$", GUIDE, re.MULTILINE)
     assert len(examples) == 2
     for command, expected in examples:
-        found = penstock(*shlex.split(command))
+        found = penstock.text(*shlex.split(command))
         assert _without_sizes(found) == _without_sizes(expected)
 
 
@@ -274,9 +274,9 @@ def test_the_guides_programs_run(boot: str) -> None:
         names["main"]()
 
 
-def test_kafkas_producers_place_keys_where_a_copy_has_them(penstock: Program, boot: str) -> None:
+def test_kafkas_producers_place_keys_where_a_copy_has_them(penstock: Commands, boot: str) -> None:
     """Those of librdkafka need the setting that docs/keys.md names."""
-    penstock("topic", "copy", "orders", "for-kafka", "--partitions", "7")
+    penstock.text("topic", "copy", "orders", "for-kafka", "--partitions", "7")
     copied = read(boot, "for-kafka")
     places = {record.key: record.partition for record in copied}
     later = confluent_kafka.Producer({"bootstrap.servers": boot, "partitioner": "murmur2_random"})
@@ -286,4 +286,4 @@ def test_kafkas_producers_place_keys_where_a_copy_has_them(penstock: Program, bo
     records = read(boot, "for-kafka")
     assert len(records) == len(copied) + len(places)
     assert all(record.partition == places[record.key] for record in records)
-    assert penstock.json("topic", "keys", "for-kafka", "--all")["elsewhere_share"] == 0
+    assert penstock("topic", "keys", "for-kafka", "--all")["elsewhere_share"] == 0

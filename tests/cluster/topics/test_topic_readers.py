@@ -11,8 +11,9 @@ from penstock.client.cli.topics import readers
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs
 from tests.cluster.queues.queueing import GIVE_UP
+from tests.commands import Commands
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -34,7 +35,7 @@ def admin(bootstrap):
 @pytest.fixture
 def shell(capsys, bootstrap, monkeypatch):
     monkeypatch.setattr(readers, "TIMEOUT_SHARE", 2)  # a busy machine may stall
-    return Shell(capsys, bootstrap)
+    return Commands(capsys, bootstrap)
 
 
 @pytest.fixture
@@ -84,7 +85,7 @@ def test_dead_letters_need_both_topics(shell, jobs):
 def test_a_deletion_names_them_before_its_question(shell, jobs, monkeypatch):
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
     monkeypatch.setattr(typer, "confirm", lambda question, **_: sys.stderr.write(f"{question}\n"))
-    assert shell.text("topic", "delete", jobs.topic)[1].splitlines()[:4] == [
+    assert shell.run("topic", "delete", jobs.topic).err.splitlines()[:4] == [
         f"group 'fast' would lose its offsets in topic {jobs.topic}",
         f"group 'slow' would lose up to 8 record(s) of topic {jobs.topic} that it has not read",
         f"queue '{jobs.queue}' would lose up to 6 unfinished job(s) of topic {jobs.topic}",

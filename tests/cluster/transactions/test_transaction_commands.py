@@ -17,7 +17,7 @@ from penstock.client import (
 )
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
-from tests.cluster.groups.test_group_commands import Program
+from tests.commands import Commands
 
 pytestmark = pytest.mark.long
 
@@ -32,38 +32,38 @@ def boot(calm_cluster: DevCluster) -> str:
 @pytest.fixture
 def penstock(
     boot: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> Iterator[Program]:
+) -> Iterator[Commands]:
     monkeypatch.setenv("PENSTOCK_HOME", str(tmp_path))
     monkeypatch.setenv("PENSTOCK_BOOTSTRAP", boot)
-    program = Program(capsys)
-    yield program
-    program.end()
+    commands = Commands(capsys)
+    yield commands
+    commands.end()
 
 
 @pytest.mark.own_cluster  # it lists all transactions, and reads the whole topic
-def test_an_open_transaction_is_found_and_aborted(penstock: Program, boot: str) -> None:
+def test_an_open_transaction_is_found_and_aborted(penstock: Commands, boot: str) -> None:
     read = ("consume", "orders", "--from-beginning", "--exit-at-end")
 
     def write(producer: blocking.Producer) -> None:
         with producer.transaction() as tx:
             tx.send_and_wait("orders", b"forgotten")
-            assert penstock(*read) == "forgotten\n"
-            assert penstock(*read, "--isolation", "read_committed") == ""
-            while not (open_ones := penstock.json("transaction", "list", "--state", "open")["transactions"]):
+            assert penstock.text(*read) == "forgotten\n"
+            assert penstock.text(*read, "--isolation", "read_committed") == ""
+            while not (open_ones := penstock("transaction", "list", "--state", "open")["transactions"]):
                 pass  # as below
             (found,) = open_ones
             assert (found["transactional_id"], found["participants"]) == ("shop", 1)
-            assert penstock.json("transaction", "list", "--longer-than", "3600")["transactions"] == []
-            assert "orders" in penstock("transaction", "describe", "shop")
-            penstock("transaction", "abort", "shop", "--yes")
+            assert penstock("transaction", "list", "--longer-than", "3600")["transactions"] == []
+            assert "orders" in penstock.text("transaction", "describe", "shop")
+            penstock.text("transaction", "abort", "shop", "--yes")
 
     with blocking.Producer(boot, transactional_id="shop") as producer:
         with pytest.raises(TransactionAbortedError, match="operator"):
             write(producer)
         with producer.transaction() as tx:
             tx.send("orders", b"kept")
-    assert penstock(*read) == "forgotten\nkept\n"
-    assert penstock(*read, "--isolation", "read_committed") == "kept\n"
+    assert penstock.text(*read) == "forgotten\nkept\n"
+    assert penstock.text(*read, "--isolation", "read_committed") == "kept\n"
 
 
 def test_admin_finds_and_aborts_too(boot: str) -> None:
@@ -84,9 +84,9 @@ def test_admin_finds_and_aborts_too(boot: str) -> None:
         tx.abort()
 
 
-def test_an_unknown_id_is_named(penstock: Program, boot: str) -> None:
+def test_an_unknown_id_is_named(penstock: Commands, boot: str) -> None:
     for verb in ("describe", "abort"):
-        assert "nobody" in penstock("transaction", verb, "nobody", *(["--yes"] if verb == "abort" else []), code=1)
+        assert "nobody" in penstock.text("transaction", verb, "nobody", *(["--yes"] if verb == "abort" else []), code=1)
     with blocking.Admin(boot) as admin:
         for call in (admin.describe_transaction, admin.abort_transaction):
             with pytest.raises(PenstockError, match="nobody") as refused:

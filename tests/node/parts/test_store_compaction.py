@@ -25,8 +25,9 @@ from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, Parti
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import Store, copying
 from penstock.storage.directory import COPY, DATA_FILE
+from tests.commands import penstockd
 from tests.node.parts.compacting_node import HANGS
-from tests.node.test_main import Node, penstockd
+from tests.node.test_main import Node
 from tests.storage.support import new_store
 from tests.storage.test_copying import grown
 from tests.storage.test_disk_space import MIB, du
@@ -354,10 +355,10 @@ def test_the_store_of_a_stopped_node(tmp_path: Path) -> None:
     ).close()  # with the node's ballast
     before = du(node.data / "store")
     done = penstockd("compact-store", "--config", str(node.config))
-    assert done.returncode == 0, done.stderr
+    assert done.code == 0, done.err
     after = du(node.data / "store")
     assert after < before - 9 * MIB
-    told = re.search(r"from (\d+) to (\d+) bytes on disk", done.stdout)
+    told = re.search(r"from (\d+) to (\d+) bytes on disk", done.out)
     assert told is not None
     assert int(told[1]) < before
     assert int(told[1]) - int(told[2]) == pytest.approx(before - after, abs=MIB)
@@ -366,9 +367,9 @@ def test_the_store_of_a_stopped_node(tmp_path: Path) -> None:
 def test_offline_refusals_are_clear(tmp_path: Path) -> None:
     node = Node(tmp_path)
     missing = penstockd("compact-store", "--config", str(node.config))
-    assert (missing.returncode, "holds no store" in missing.stderr) == (1, True)
+    assert (missing.code, "holds no store" in missing.err) == (1, True)
     with contextlib.closing(new_store(node.data / "store")):
         locked = penstockd("compact-store", "--config", str(node.config))
-    assert (locked.returncode, "in use by another process" in locked.stderr) == (1, True)
+    assert (locked.code, "in use by another process" in locked.err) == (1, True)
     node.config.write_text("node_id = ]")
-    assert penstockd("compact-store", "--config", str(node.config)).returncode == 2
+    assert penstockd("compact-store", "--config", str(node.config)).code == 2

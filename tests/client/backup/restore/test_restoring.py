@@ -1,7 +1,6 @@
 """Restores of damaged backups into a cluster in memory, and what the commands say about the damage."""
 
 import errno
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -17,12 +16,12 @@ from penstock.client.backup.locations.folder_store import FolderObjectStore
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
-from penstock.client.cli import run
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.lineage import NO_LINEAGE
 from tests.client.backup.world import cut_of, write_backup
+from tests.commands import run_command
 from tests.node.partitions.tier.world import refuse
 
 FIRST, SECOND, THIRD = cut_of(3, 3), cut_of(2, 2, start=6), cut_of(5, start=10)
@@ -204,8 +203,7 @@ async def test_without_its_manifest_a_backup_names_the_one_before(place: BackupR
 
 
 def verified(capsys: pytest.CaptureFixture[str], place: BackupRepository) -> dict[str, object]:
-    assert run(("backup", "verify", place.address, "--format", "json")) == 1
-    return json.loads(capsys.readouterr().out)
+    return run_command(capsys, "backup", "verify", place.address, "--format", "json", code=1).json
 
 
 def test_verify_names_lost_offsets_and_the_newest_whole_backup(
@@ -220,8 +218,8 @@ def test_verify_names_lost_offsets_and_the_newest_whole_backup(
     (Path(place.address) / path_of(NEW)).write_bytes(b"")
     found = verified(capsys, place)
     assert (found["newest_whole"], [one["object"] for one in found["damaged"]]) == (OLD, [path_of(NEW)])
-    assert run(("backup", "verify", place.address)) == 1
-    assert f"damaged; the newest whole one is {OLD}" in capsys.readouterr().out
+    shown = run_command(capsys, "backup", "verify", place.address, code=1).out
+    assert f"damaged; the newest whole one is {OLD}" in shown
 
 
 async def test_a_file_that_the_disk_has_lost_is_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,15 +1,12 @@
 """`penstock group`, and what `penstock cluster` says of coordinators: in process, against the reference cluster."""
 
-import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from penstock.client import blocking
-from penstock.client.cli import run
 from penstock.client.cli.common.times import duration_text, parse_time, time_text
 from penstock.client.cli.groups.group_text import ranges
 from penstock.protocol.batch import NewRecord, build
@@ -17,6 +14,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 from tests.client.conftest import ServedCluster
 from tests.client.reference_groups import Groups
+from tests.commands import Result, run_command
 
 pytestmark = pytest.mark.long
 
@@ -24,22 +22,7 @@ DAY_MS = 1_793_577_600_000
 """2026-11-02T00:00:00Z."""
 
 
-@dataclass
-class Done:
-    code: int
-    out: str
-    err: str
-
-    @property
-    def lines(self) -> list[list[str]]:
-        return [line.split() for line in self.out.splitlines()]
-
-    @property
-    def json(self) -> Any:
-        return json.loads(self.out)
-
-
-Penstock = Callable[..., Done]
+Penstock = Callable[..., Result]
 
 
 @pytest.fixture
@@ -49,13 +32,7 @@ def penstock(
     monkeypatch.setenv("PENSTOCK_HOME", str(tmp_path))
     monkeypatch.setenv("PENSTOCK_BOOTSTRAP", served.cluster.bootstrap())
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
-
-    def call(*arguments: str) -> Done:
-        code = run(arguments)
-        out, err = capsys.readouterr()
-        return Done(code, out, err)
-
-    return call
+    return partial(run_command, capsys, code=None)
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """`penstock cluster health` when most nodes are gone."""
 
 import json
-import subprocess
 from typing import Any
 
 import pytest
@@ -12,7 +11,7 @@ from penstock.client.cli.nodes.health import without_controller
 from penstock.client.cli.settings import Settings
 from tests.client.conftest import ServedCluster
 from tests.client.network.test_refused import hasty
-from tests.forks import program
+from tests.commands import run_process
 
 pytestmark = pytest.mark.long
 
@@ -60,10 +59,7 @@ def test_two_of_three_nodes_are_gone(served: ServedCluster) -> None:
         served.run(brokers[number].stop())
 
     def health(*arguments: str) -> str:
-        command = [*program("penstock.client.cli"), "cluster", "health", "-b", brokers[1].address, *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.returncode == 10, done.stderr
-        return done.stdout
+        return run_process("cluster", "health", "-b", brokers[1].address, *arguments, code=10).out
 
     text = health()
     assert f"Nodes 2 ({brokers[2].address}) and 3 ({brokers[3].address}) do not answer." in text

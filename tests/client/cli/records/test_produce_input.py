@@ -12,6 +12,7 @@ import pytest
 from penstock.client import Record
 from penstock.client.cli import run
 from penstock.client.cli.records.lines import encode_json_line
+from tests.commands import run_command
 
 pytestmark = pytest.mark.long
 
@@ -28,9 +29,8 @@ class Trial:
 
     def __call__(self, data: bytes, *options: str, code: int = 0) -> dict[str, Any]:
         self.file.write_bytes(data)
-        assert run(["produce", "t", str(self.file), "--dry-run", "--format", "json", *options]) == code
-        document: dict[str, Any] = json.loads(self._capsys.readouterr().out)
-        return document
+        command = "produce", "t", self.file, "--dry-run", "--format", "json", *options
+        return run_command(self._capsys, *command, code=code).json
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from penstock.client.cli.tools import bench as bench_command
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from tests.forks import program
+from tests.commands import Result, command_line, run_process
 from tests.nodes import formatted, running
 from tests.refusing import REFUSING
 
@@ -36,7 +36,7 @@ class Penstock:
     def __init__(self, cluster: DevCluster) -> None:
         self.cluster = cluster
         self.bootstrap = self.cluster.bootstrap
-        self._command = [*program("penstock.client.cli"), "-b", self.bootstrap, *PATIENCE, "bench"]
+        self._command = command_line("-b", self.bootstrap, *PATIENCE, "bench")
         self._started: list[subprocess.Popen[bytes]] = []
 
     def start(self, *arguments: str) -> "subprocess.Popen[bytes]":
@@ -44,11 +44,8 @@ class Penstock:
         self._started.append(subprocess.Popen([*self._command, *arguments], stdout=pipe, stderr=pipe))
         return self._started[-1]
 
-    def __call__(self, *arguments: str) -> tuple[int, str, str]:
-        """Exit code, standard output, standard error."""
-        process = self.start(*arguments)
-        out, err = process.communicate(timeout=WAIT_S)
-        return process.returncode, out.decode(), err.decode()
+    def __call__(self, *arguments: str) -> Result:
+        return run_process(*arguments, code=None, program=self._command, timeout_s=WAIT_S)
 
     def json(self, *arguments: str) -> Any:
         """Document of a run without any failure."""

@@ -4,9 +4,9 @@ import json
 import os
 import shutil
 import socket
-import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,25 +17,20 @@ from penstock.client.local import ports as local_ports
 from penstock.client.local.cluster import DevCluster, DevClusterError, remove
 from penstock.client.local.plan import make_plan
 from tests import ports
-from tests.forks import program
+from tests.commands import Result, command_line, run_process
 from tests.kafka.access.raw_client import RawClient
 
 pytestmark = pytest.mark.long
 
-Run = Callable[..., subprocess.CompletedProcess[bytes]]
+Run = Callable[..., Result]
 
 
 @pytest.fixture
 def penstock(tmp_path: Path) -> Iterator[Run]:
     env = {**os.environ, "PENSTOCK_HOME": str(tmp_path)}
     env.pop("PENSTOCK_BOOTSTRAP", None)
-    cli = program("penstock.client.cli")  # not in `run`: two threads would each start a server of forks
-
-    def run(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        command = [*cli, *arguments]
-        return subprocess.run(command, input=stdin, capture_output=True, env=env, timeout=250, check=False)
-
-    yield run
+    program = command_line()  # at once: two threads would each start a server of forks
+    yield partial(run_process, code=None, program=program, stdin=b"", env=env, timeout_s=250, text=False)
     remove(tmp_path / "dev")
 
 
@@ -55,25 +50,25 @@ def test_a_user_without_a_home_has_no_dev_cluster(monkeypatch: pytest.MonkeyPatc
 
 def test_one_node_from_up_to_reset(penstock: Run, tmp_path: Path) -> None:
     up = penstock("dev", "up", "--nodes", "1", "--base-port", base_port(), "--format", "json")
-    assert up.returncode == 0, up.stderr.decode()
-    assert json.loads(up.stdout)["serving"]
-    assert penstock("topic", "create", "orders").returncode == 0  # finds the running dev cluster by itself
-    assert penstock("produce", "orders", stdin=b"kept\n").returncode == 0
-    assert penstock("dev", "up").returncode == 0
-    assert penstock("dev", "status").returncode == 0
-    assert penstock("dev", "up", "--nodes", "3").returncode == 1
+    assert up.code == 0, up.err.decode()
+    assert json.loads(up.out)["serving"]
+    assert penstock("topic", "create", "orders").code == 0  # finds the running dev cluster by itself
+    assert penstock("produce", "orders", stdin=b"kept\n").code == 0
+    assert penstock("dev", "up").code == 0
+    assert penstock("dev", "status").code == 0
+    assert penstock("dev", "up", "--nodes", "3").code == 1
 
-    assert penstock("dev", "down").returncode == 0
+    assert penstock("dev", "down").code == 0
     status = penstock("dev", "status", "--format", "json")
-    assert (status.returncode, json.loads(status.stdout)["nodes"][0]["state"]) == (10, "stopped")
+    assert (status.code, json.loads(status.out)["nodes"][0]["state"]) == (10, "stopped")
     again = penstock("dev", "up")
-    assert again.returncode == 0, again.stderr.decode()
-    assert penstock("consume", "orders", "--from-beginning", "--exit-at-end").stdout == b"kept\n"
+    assert again.code == 0, again.err.decode()
+    assert penstock("consume", "orders", "--from-beginning", "--exit-at-end").out == b"kept\n"
 
-    assert penstock("dev", "reset").returncode == 2  # no terminal to ask on
-    assert penstock("dev", "reset", "--yes").returncode == 0
+    assert penstock("dev", "reset").code == 2  # no terminal to ask on
+    assert penstock("dev", "reset", "--yes").code == 0
     assert sorted(path.name for path in (tmp_path / "dev").iterdir()) == ["lock"]
-    assert penstock("dev", "status").returncode == 1
+    assert penstock("dev", "status").code == 1
 
 
 def test_a_new_cluster_creates_topics_for_kafkas_clients_until_it_is_told_not_to(penstock: Run) -> None:
@@ -83,12 +78,12 @@ def test_a_new_cluster_creates_topics_for_kafkas_clients_until_it_is_told_not_to
         with RawClient(int(port)) as client:
             return client.call("Metadata", 9, topics=[(bytes(16), name)]).topics[0].error_code == 0
 
-    assert penstock("dev", "up", "--nodes", "1", "--base-port", port).returncode == 0
+    assert penstock("dev", "up", "--nodes", "1", "--base-port", port).code == 0
     assert appears("first")
-    assert b"stop it with" in penstock("dev", "up", "--no-auto-create-topics").stderr
+    assert b"stop it with" in penstock("dev", "up", "--no-auto-create-topics").err
     for options in (["--no-auto-create-topics"], []):
-        assert penstock("dev", "down").returncode == 0
-        assert penstock("dev", "up", *options).returncode == 0
+        assert penstock("dev", "down").code == 0
+        assert penstock("dev", "up", *options).code == 0
         assert not appears("second")
 
 
@@ -178,7 +173,7 @@ def test_two_clusters_start_together_and_in_another_order_on_the_same_ports(pens
 
     def up(home: Path) -> list[int]:
         done = penstock("dev", "up", "--nodes", "1", "--base-port", homes[home], "--data-dir", str(home))
-        assert done.returncode == 0, done.stderr.decode()
+        assert done.code == 0, done.err.decode()
         cluster = DevCluster.find(home)
         assert cluster is not None
         assert all(map(local_ports.port_in_use, http_ports(cluster)))
@@ -189,7 +184,7 @@ def test_two_clusters_start_together_and_in_another_order_on_the_same_ports(pens
             a, b = pool.map(up, homes)
         assert len({*a, *b, *USUAL}) == 15
         for home in homes:
-            assert penstock("dev", "down", "--data-dir", str(home)).returncode == 0
+            assert penstock("dev", "down", "--data-dir", str(home)).code == 0
         assert not set(up(tmp_path / "b")) & set(a)
         assert not set(up(tmp_path / "a")) & set(b)
     finally:
@@ -200,27 +195,27 @@ def test_two_clusters_start_together_and_in_another_order_on_the_same_ports(pens
 def test_a_secure_cluster(penstock: Run, tmp_path: Path) -> None:
     """Its certificates are found by themselves, and other programs get them from the environment."""
     up = penstock("dev", "up", "--secure", "--nodes", "1", "--base-port", base_port(), "--format", "json")
-    assert up.returncode == 0, up.stderr.decode()
-    shown = json.loads(up.stdout)
-    assert penstock("whoami").stdout.startswith(b"admin ")
+    assert up.code == 0, up.err.decode()
+    shown = json.loads(up.out)
+    assert penstock("whoami").out.startswith(b"admin ")
     assert "require_login = true" in next(tmp_path.rglob("node.toml")).read_text()
-    assert penstock("topic", "create", "orders").returncode == 0
-    assert penstock("produce", "orders", stdin=b"secret\n").returncode == 0
-    assert penstock("consume", "orders", "--from-beginning", "--max-records", "1", "--group", "g").stdout == b"secret\n"
+    assert penstock("topic", "create", "orders").code == 0
+    assert penstock("produce", "orders", stdin=b"secret\n").code == 0
+    assert penstock("consume", "orders", "--from-beginning", "--max-records", "1", "--group", "g").out == b"secret\n"
 
     refused = penstock("topic", "list", "--bootstrap-server", shown["bootstrap"])
-    assert refused.returncode == 1
-    assert b"it uses TLS, and this client does not" in refused.stderr
+    assert refused.code == 1
+    assert b"it uses TLS, and this client does not" in refused.err
     assert set(shown["environment"]) == {"PENSTOCK_TLS_CA", "PENSTOCK_TLS_CERTIFICATE", "PENSTOCK_TLS_KEY"}
     options = [
         f"--{name.lower().replace('_', '-').removeprefix('penstock-')}={v}" for name, v in shown["environment"].items()
     ]
-    assert penstock("topic", "list", "--bootstrap-server", shown["bootstrap"], *options).returncode == 0
+    assert penstock("topic", "list", "--bootstrap-server", shown["bootstrap"], *options).code == 0
 
-    assert b"stop it with" in penstock("dev", "up", "--no-secure").stderr
-    assert penstock("dev", "down").returncode == 0
-    assert penstock("dev", "up", "--no-secure").returncode == 0
-    assert penstock("topic", "list").returncode == 0
+    assert b"stop it with" in penstock("dev", "up", "--no-secure").err
+    assert penstock("dev", "down").code == 0
+    assert penstock("dev", "up", "--no-secure").code == 0
+    assert penstock("topic", "list").code == 0
 
 
 def test_a_taken_port_is_told_and_another_base_port_helps(penstock: Run, tmp_path: Path) -> None:
@@ -229,24 +224,24 @@ def test_a_taken_port_is_told_and_another_base_port_helps(penstock: Run, tmp_pat
         taken.bind(("127.0.0.1", port))
         taken.listen()
         up = penstock("dev", "up", "--nodes", "1", "--base-port", str(port))
-        assert up.returncode == 1
-        assert f"port {port}".encode() in up.stderr
-        assert b"--base-port" in up.stderr
+        assert up.code == 1
+        assert f"port {port}".encode() in up.err
+        assert b"--base-port" in up.err
         moved = penstock("dev", "up", "--base-port", base_port())
-        assert moved.returncode == 0, moved.stderr.decode()
+        assert moved.code == 0, moved.err.decode()
 
 
 def test_a_half_started_cluster_is_told_with_the_log_and_stopped(penstock: Run, tmp_path: Path) -> None:
-    assert penstock("dev", "up", "--nodes", "1", "--base-port", base_port()).returncode == 0
-    assert penstock("dev", "down").returncode == 0
+    assert penstock("dev", "up", "--nodes", "1", "--base-port", base_port()).code == 0
+    assert penstock("dev", "down").code == 0
     cluster = DevCluster.find(tmp_path / "dev")
     assert cluster is not None
     store = cluster.node_dir(1) / "data" / "store"
     shutil.rmtree(store)
     store.mkdir()
     up = penstock("dev", "up", "--format", "json")
-    assert up.returncode == 1
-    message = json.loads(up.stdout)["error"]["message"]
+    assert up.code == 1
+    message = json.loads(up.out)["error"]["message"]
     assert message.startswith("node 1 exited during startup")
     assert "penstockd format" in message
     assert not cluster.is_running(1)
@@ -256,14 +251,14 @@ def test_a_half_started_cluster_is_told_with_the_log_and_stopped(penstock: Run, 
 def test_a_cluster_moves_to_other_ports_with_its_data(penstock: Run) -> None:
     """Its nodes have kept the former addresses of each other."""
     first = penstock("dev", "up", "--base-port", base_port(3), "--format", "json")
-    assert first.returncode == 0, first.stderr.decode()
-    assert penstock("topic", "create", "orders").returncode == 0
-    assert penstock("produce", "orders", stdin=b"kept\n").returncode == 0
-    assert penstock("dev", "down").returncode == 0
+    assert first.code == 0, first.err.decode()
+    assert penstock("topic", "create", "orders").code == 0
+    assert penstock("produce", "orders", stdin=b"kept\n").code == 0
+    assert penstock("dev", "down").code == 0
     with socket.socket() as taken:  # nothing of the cluster may be where it was
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # its last connections may not be forgotten yet
-        taken.bind(("127.0.0.1", int(json.loads(first.stdout)["nodes"][0]["address"].rpartition(":")[2]) + 1))
+        taken.bind(("127.0.0.1", int(json.loads(first.out)["nodes"][0]["address"].rpartition(":")[2]) + 1))
         taken.listen()
         moved = penstock("dev", "up", "--base-port", base_port(3))
-        assert moved.returncode == 0, moved.stderr.decode()
-        assert penstock("consume", "orders", "--from-beginning", "--exit-at-end").stdout == b"kept\n"
+        assert moved.code == 0, moved.err.decode()
+        assert penstock("consume", "orders", "--from-beginning", "--exit-at-end").out == b"kept\n"

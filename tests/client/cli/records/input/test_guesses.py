@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from penstock.client.cli import run
+from tests.commands import run_command
 
 pytestmark = pytest.mark.long
 
@@ -22,8 +22,7 @@ def read(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Read:
     def dry_run(text: str, *options: str, form: str = "csv", code: int = 0) -> tuple[list[Any], str]:
         (tmp_path / "in").write_bytes(text.encode())
         command = ["produce", "t", str(tmp_path / "in"), "--dry-run", "--format", "json", "--input", form, *options]
-        assert run(command) == code
-        out, err = capsys.readouterr()
+        _, out, err = run_command(capsys, *command, code=code)
         return json.loads(out or "{}").get("first", []), " ".join((err + out * bool(code)).split())
 
     return dry_run
