@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long test-nightly test-subject test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check kafka-layouts blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long test-nightly test-subject test-for coverage test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check kafka-layouts blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -83,8 +83,8 @@ example: $(VENV)/.installed-node ## kill a stream processor at random while it c
 # The long tests have a fourth, which takes the time that these leave (tests/scheduling.py).
 TEST_JOBS_DEFAULT := 3
 test-long test-nightly test-subject: TEST_JOBS_DEFAULT := 4
-PYTEST = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode \
-	$(BIN)/python -m pytest --numprocesses $(or $(TEST_JOBS),$(TEST_JOBS_DEFAULT)) --dist loadfile --no-loadscope-reorder
+TEST_PYTHON = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode $(BIN)/python
+PYTEST = $(TEST_PYTHON) -m pytest --numprocesses $(or $(TEST_JOBS),$(TEST_JOBS_DEFAULT)) --dist loadfile --no-loadscope-reorder
 
 test-quick: $(VENV)/.installed-test ## less than a minute: the core of each layer, and real nodes that are killed
 	@$(PYTEST) --quick $(PYTEST_ARGS)
@@ -112,7 +112,16 @@ option = $(if $(2),--$(1) $(2))
 RUNNER := $(BIN)/python -m tests.simulation.runner
 
 repeat: $(VENV)/.installed-test $(TOXIPROXY) ## the tests that this branch has added or changed, again and again in changing order, on a busy processor: TESTS='tests/storage -k name' ROUNDS=N (10) MINUTES=N LOAD=N JOBS=N SEED=N BASE=commit
-	@exec $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode $(BIN)/python -m tests.repeat $(call option,rounds,$(ROUNDS)) $(call option,minutes,$(MINUTES)) $(call option,load,$(LOAD)) $(call option,jobs,$(JOBS)) $(call option,seed,$(SEED)) $(call option,base,$(BASE)) $(if $(TESTS),-- $(TESTS))
+	@exec $(TEST_PYTHON) -m tests.repeat $(call option,rounds,$(ROUNDS)) $(call option,minutes,$(MINUTES)) $(call option,load,$(LOAD)) $(call option,jobs,$(JOBS)) $(call option,seed,$(SEED)) $(call option,base,$(BASE)) $(if $(TESTS),-- $(TESTS))
+
+# $(call quoted,text): the text as one word of the shell.
+quoted = '$(subst ','\'',$(1))'
+
+test-for: $(VENV)/.installed-test $(TOXIPROXY) ## the tests of some files, of all tiers and the closest first: FILE='storage/store.py raft' (what differs from BASE=main) LIST=1 KEEP_GOING=1 TEST_JOBS=N (3), PYTEST_ARGS
+	@exec $(TEST_PYTHON) -m tests.coverage.run_for $(call option,base,$(BASE)) $(call option,jobs,$(TEST_JOBS)) $(if $(LIST),--list) $(if $(KEEP_GOING),--keep-going) --pytest=$(call quoted,$(PYTEST_ARGS)) $(FILE)
+
+coverage: $(VENV)/.installed-test $(TOXIPROXY) ## the branches that no test reaches, and the map for test-for; over an hour, can be stopped and continued: PYTEST_ARGS=tests/storage TEST_JOBS=N (3)
+	@exec $(TEST_PYTHON) -m tests.coverage.measure $(call option,jobs,$(TEST_JOBS)) $(if $(PYTEST_ARGS),-- $(PYTEST_ARGS))
 
 chaos: $(VENV)/.installed-test $(TOXIPROXY) ## faults against real nodes: SCENARIO=name SEED=N SEEDS=A:B DURATION=s FAULTS=a,b RESULTS=file OUT=folder
 	@$(BIN)/penstock-chaos run $(call option,scenario,$(SCENARIO)) $(call option,seed,$(SEED)) $(call option,seeds,$(SEEDS)) $(call option,duration,$(DURATION)) $(call option,faults,$(FAULTS)) $(call option,results,$(RESULTS)) $(call option,out,$(OUT))

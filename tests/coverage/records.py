@@ -1,0 +1,95 @@
+"""What each test file has reached: its arcs by module, in a file below build/coverage/records.
+
+An arc is kept as the journal has it, as "FROM TO" (see `probe`). A negative line stands for the entry or exit of the
+function that begins there. Lines mean something only in the source that ran, so a record has each module's checksum.
+"""
+
+import functools
+import gzip
+import json
+import re
+import zlib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.coverage import ROOT
+from tests.coverage.module_map import function_bits
+from tests.coverage.processes import Result
+
+Arcs = dict[str, set[str]]
+"""By module."""
+
+_LINE = re.compile(r"(\S+\.py) (-?\d+ -?\d+)\n")
+
+
+@dataclass(frozen=True)
+class Record:
+    """One run of a test file."""
+
+    file: str
+    seconds: float
+    failed: list[str]
+    is_whole: bool
+    """False if only some of its tests were selected, or if all were skipped or have failed."""
+    arcs: dict[str, str]
+    """By module, with commas between them."""
+    checksums: dict[str, int]
+    functions: dict[str, int]
+    """The masks for the map (see `module_map`)."""
+
+
+def read_journal(lines: Iterable[str]) -> Arcs:
+    """Return the arcs of a journal. A line that is torn, as by a limit on the size of files, is left out."""
+    arcs: Arcs = defaultdict(set)
+    for found in filter(None, map(_LINE.fullmatch, set(lines))):
+        arcs[found[1]].add(found[2])
+    return dict(arcs)
+
+
+def checksum(module: str) -> int | None:
+    """Return the checksum of a module's source, or None if it is gone."""
+    path = ROOT / module
+    return zlib.crc32(path.read_bytes()) if path.is_file() else None
+
+
+@functools.cache
+def _function_bits(module: str, _checksum: int) -> dict[int, int]:
+    return function_bits((ROOT / module).read_bytes())
+
+
+def functions_run(arcs: Iterable[str], bits: Mapping[int, int]) -> int:
+    """Return the mask of the functions in whose bodies these arcs begin."""
+    return sum({bits.get(int(arc.partition(" ")[0]), 0) for arc in arcs})
+
+
+def make(result: Result, arcs: Arcs, on_import: Arcs, *, is_whole: bool) -> Record:
+    """Make the record of a run. What importing runs does not count for the map."""
+    checksums = {module: number for module in arcs if (number := checksum(module)) is not None}
+    functions = {
+        module: mask
+        for module, number in checksums.items()
+        if (beyond := arcs[module] - on_import.get(module, set()))
+        and (mask := functions_run(beyond, _function_bits(module, number)))
+    }
+    joined = {module: ",".join(arcs[module]) for module in checksums}
+    return Record(result.file, result.seconds, result.failed, is_whole, joined, checksums, functions)
+
+
+def save(folder: Path, record: Record) -> None:
+    """Keep a record. That of a whole file replaces the file's earlier ones, and any other is added to them."""
+    home = folder / record.file
+    home.mkdir(parents=True, exist_ok=True)
+    earlier = list(home.glob("*.json.gz"))
+    unfinished = home / "unfinished"
+    unfinished.write_bytes(gzip.compress(json.dumps(vars(record)).encode(), compresslevel=3))
+    for path in earlier if record.is_whole else ():
+        path.unlink()
+    unfinished.rename(home / f"{0 if record.is_whole else len(earlier):04}.json.gz")
+
+
+def load(folder: Path, file: str) -> Iterator[Record]:
+    """Yield the records of a test file, the oldest first."""
+    for path in sorted((folder / file).glob("*.json.gz")):
+        yield Record(**json.loads(gzip.decompress(path.read_bytes())))
