@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import fields
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import typer
 
@@ -29,6 +29,13 @@ from penstock.raft.metadata import topic_config as stored
 
 Option = tuple[str, str]
 """As `--help` shows it: its spellings with its value, and its text."""
+CONNECTING = (
+    *("--bootstrap-server", "--address-map", "--cluster-id", "--timeout"),
+    *("--tls-ca", "--tls-certificate", "--tls-key", "--token-file"),
+)
+"""The common options that nearly all commands take. A command that takes all of them does not list them."""
+MIN_REPEATED = 5
+"""A command that shares so many options with an earlier verb of its noun refers to that verb for them."""
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -92,7 +99,9 @@ def commands() -> str:
         for option in _options(client)
         if option[0] != "--version"
     ]
-    parts = ["## Common options\n", _option_table(common)]
+    connecting = [option for option in common if _name(option) in CONNECTING]
+    parts = ["## Common options\n", "For connecting:\n", _option_table(connecting), "Others:\n"]
+    parts.append(_option_table(option for option in common if option not in connecting))
     for context in [*_children(client), node]:
         parts += _sections(context, "##", common)
     return "\n".join(parts)
@@ -126,11 +135,41 @@ def _sections(context: typer.Context, heading: str, common: Sequence[Option]) ->
             yield from _sections(child, f"{heading}#", common)
         return
     yield f"Usage: `{' '.join([context.command_path, *context.command.collect_usage_pieces(context)])}`\n"
+    yield from _option_lists(context, common)
+
+
+def _option_lists(context: typer.Context, common: Sequence[Option]) -> Iterator[str]:
+    """Yield a table of the command's own options, and the names of those that are explained above it."""
     options = _options(context)
-    if own := [option for option in options if option not in common]:
+    own = [option for option in options if option not in common]
+    earlier, repeated = _repeated(context, own)
+    if own := [option for option in own if option not in repeated]:
         yield _option_table(own)
-    if shared := [re.findall(r"--[\w-]+", option[0])[0] for option in common if option in options]:
-        yield f"[Common options](#common-options): {', '.join(f'`{name}`' for name in shared)}.\n"
+    if repeated:
+        names = ", ".join(f"`{_name(option)}`" for option in repeated)
+        yield f"As for [`{earlier}`](#{earlier.replace(' ', '-')}): {names}.\n"
+    shared = [_name(option) for option in common if option in options]
+    listed = [f"`{name}`" for name in shared]
+    if set(CONNECTING) <= set(shared):
+        listed = ["all for connecting", *(f"`{name}`" for name in shared if name not in CONNECTING)]
+    if listed:
+        yield f"[Common options](#common-options): {', '.join(listed)}.\n"
+
+
+def _repeated(context: typer.Context, own: Sequence[Option]) -> tuple[str, list[Option]]:
+    """Return the first verb of the same noun that has many of these options too, and those options."""
+    for sibling in _children(cast("typer.Context", context.parent)) if context.parent else ():
+        if sibling.info_name == context.info_name:
+            break
+        theirs = _options(sibling)
+        if len(same := [one for one in own if one in theirs and one[0].startswith("-")]) >= MIN_REPEATED:
+            return sibling.command_path, same
+    return "", []
+
+
+def _name(option: Option) -> str:
+    """Return the first long spelling."""
+    return "--" + re.split(r"[ ,]", option[0].partition("--")[2])[0]
 
 
 def _paragraph(text: str) -> str:
