@@ -92,11 +92,10 @@ async def ended_attempts(
             for attempt in [attempt for attempt in attempts if attempt.done()]:
                 yield attempts.pop(attempt), attempt
     finally:
+        # Nothing is awaited here: the caller's new connection could close before the caller has begun to watch it.
         for attempt in attempts:
             if not attempt.cancel() and not attempt.cancelled() and attempt.exception() is None:
                 attempt.result().close()
-        if attempts:
-            await asyncio.wait(attempts)
 
 
 async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:
