@@ -36,10 +36,12 @@ class _HeldChannel:
     closed_ms: int | None = None
     """When the connection was first found closed."""
 
-    def check(self, now_ms: int) -> None:
-        """Note the time if the connection has closed since the last check."""
-        if self.closed_ms is None and self.channel.get_state() is not grpc.ChannelConnectivity.READY:
+    def check(self, now_ms: int) -> bool:
+        """Return whether the connection has closed since the last check, and note the time then."""
+        has_closed = self.closed_ms is None and self.channel.get_state() is not grpc.ChannelConnectivity.READY
+        if has_closed:
             self.closed_ms = now_ms
+        return has_closed
 
 
 class LinkProber(services.LinkServiceServicer):
@@ -66,8 +68,10 @@ class LinkProber(services.LinkServiceServicer):
             hurry = asyncio.Event()
             self._watched[peer] = (asyncio.create_task(self._watch(peer, hurry)), hurry)
         if self.table.probes_rarely:  # the next probe would come too late to tell whether a connection has lasted
-            for held in self._held.values():
-                held.check(now_ms)
+            for peer, (_, hurry) in self._watched.items():
+                # The next connection is held at once, or it could always begin just before a proxy's next reload.
+                if peer in self._held and self._held[peer].check(now_ms) and not self.table.keeps_breaking(peer):
+                    hurry.set()
         was_unfit, self._is_unfit = self._is_unfit, bool(verdict.why)
         if self._is_unfit and not was_unfit:  # until they know, the others may give way to this node
             for _, hurry in self._watched.values():

@@ -156,10 +156,14 @@ class LinkTable:
         self._breaks[peer] = breaks if is_open else breaks + 1
         return is_open
 
+    def keeps_breaking(self, peer: int) -> bool:
+        """Return whether so many held connections to a peer have broken early that its probes count as failed."""
+        return self._breaks.get(peer, 0) >= BREAKS
+
     def on_probed(self, peer: int, sent_ms: int, now_ms: int, failure: str) -> bool:
         """Record a probe's result. Return whether the link has just broken or recovered, which the peers must learn."""
         previous = self._failing.pop(peer, None)
-        if not failure and self._breaks.get(peer, 0) >= BREAKS:
+        if not failure and self.keeps_breaking(peer):
             failure = "connections break within seconds"
         if not failure or peer not in self._peers:
             return previous is not None and previous.last_ms - previous.first_ms >= self.timeout_ms

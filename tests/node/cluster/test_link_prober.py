@@ -130,6 +130,12 @@ def test_rule_69_connections_must_last_equally_long_where_probes_are_rare(nodes,
     assert nodes.broken() == []
 
 
+def test_a_proxy_that_reloads_just_after_each_rare_probe_breaks_no_link(nodes):
+    nodes.absent = set(range(4, 61))
+    assert nodes.run(200, nodes.reset, every_s=15) == {()}
+    assert nodes.broken() == []
+
+
 def test_two_breaks_now_and_then_break_no_link(nodes):
     for _ in range(5):
         assert nodes.run(6, nodes.reset, 3) | nodes.run(15) == {()}
