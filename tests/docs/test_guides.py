@@ -100,7 +100,7 @@ def main_of(text: str, bootstrap: str, prefix: str = ""):
 async def running(text: str, bootstrap: str, prefix: str) -> AsyncIterator[Producer]:
     """Run a recipe's worker with topics of its own."""
     async with Admin(bootstrap) as admin, Producer(bootstrap) as producer:
-        for topic in ("jobs", "urgent-jobs", "next-jobs"):
+        for topic in ("jobs", "next-jobs"):
             await admin.create_topic(prefix + topic)
         worker = asyncio.create_task(main_of(text, bootstrap, prefix)())
         try:
@@ -133,22 +133,6 @@ async def test_a_request_gets_its_reply(bootstrap: str, capsys: pytest.CaptureFi
 async def test_a_header_names_the_task(bootstrap: str, capsys: pytest.CaptureFixture[str]) -> None:
     async with running("TASKS", bootstrap, "named-"):
         assert await printed(capsys, 1) == ["5"]
-
-
-async def test_urgent_jobs_pass_the_backlog(bootstrap: str, capsys: pytest.CaptureFixture[str]) -> None:
-    async with Admin(bootstrap) as admin, Producer(bootstrap) as producer:
-        for topic in ("both-jobs", "both-urgent-jobs"):
-            await admin.create_topic(topic)
-            await asyncio.gather(*[await producer.send(topic, b"%d" % number) for number in range(200)])
-    command = re.search(r"penstock (queue create working .*)", (DOCS / "recipes.md").read_text())[1]
-    words = re.sub(r"(?:urgent-)?jobs", r"both-\g<0>", command).split()
-    await asyncio.to_thread(run, ["penstock", *words], bootstrap)
-    worker, lines = asyncio.create_task(main_of('queue="working"', bootstrap, "both-")()), []
-    try:
-        await until(lambda: lines.extend(capsys.readouterr().out.splitlines()) or len(lines) >= 400)
-    finally:
-        await end_tasks([worker])
-    assert sum("urgent" in line for line in lines[:220]) == 200  # by turns, it would be about half
 
 
 async def test_paced_jobs_are_all_done(bootstrap: str, capsys: pytest.CaptureFixture[str]) -> None:

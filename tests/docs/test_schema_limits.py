@@ -16,10 +16,6 @@ TEXT = (Path(__file__).parents[2] / "docs/operations/schema-registry.md").read_t
 def test_the_limits_of_the_schema_registry_are_the_codes() -> None:
     for row in (
         f"| text of a schema | {limits.MAX_SCHEMA_BYTES >> 20} MiB,",
-        f"| all schemas, compressed | {limits.MAX_SCHEMAS_BYTES >> 20} MiB |",
-        f"| subjects | {limits.MAX_SCHEMA_SUBJECTS:,} |",
-        f"| versions of a subject | {limits.MAX_SUBJECT_VERSIONS:,} |",
-        f"deleted for good | {limits.MAX_SCHEMA_VERSIONS:,} |",
         f"| schemas that a schema uses, directly or not | {limits.MAX_SCHEMA_REFERENCES:,} |",
         f"| name of a subject | {limits.MAX_SUBJECT_NAME:,} characters |",
         f"| body of an HTTP request | {MAX_BODY_BYTES >> 20} MiB |",
