@@ -13,7 +13,15 @@ from typing import Any
 import confluent_kafka
 
 from penstock.client import Acl, Record, TopicPartition, blocking
-from tests.released import mirror_contents, queue_contents, restore_contents
+from tests.released import (
+    mirror_contents,
+    priority_contents,
+    queue_contents,
+    quota_contents,
+    restore_contents,
+    revocation_contents,
+    user_contents,
+)
 from tests.released.calls import POLL_S, WAIT_S
 from tests.waiting import wait_until
 
@@ -65,6 +73,10 @@ def fill(bootstrap: str, kafka: str) -> None:
         admin.set_quota({"producer_byte_rate": 1e9}, user="alice")
         queue_contents.fill(bootstrap, admin)
         mirror_contents.fill(bootstrap, admin)
+        quota_contents.fill(bootstrap, admin)
+        priority_contents.fill(bootstrap, admin)
+        revocation_contents.fill(bootstrap)
+        user_contents.fill(bootstrap, admin)
         wait_until(lambda: _is_compacted(admin), what="the topic `latest` is compacted")
 
 
@@ -124,6 +136,8 @@ def describe(bootstrap: str) -> dict[str, Any]:
         facts = [*_topics(bootstrap, admin), *_metadata(admin)]
         facts += [*queue_contents.describe(bootstrap, admin), *mirror_contents.describe(bootstrap)]
         facts += restore_contents.describe(bootstrap, admin)
+        facts += [*quota_contents.describe(bootstrap), *priority_contents.describe(admin)]
+        facts += user_contents.describe(admin)
     return json.loads(json.dumps(dict(facts)))
 
 

@@ -2,6 +2,7 @@
 
 In a release's record, data.tar.xz holds the folder of a cluster of three nodes, with the holes in its files, and
 backup.tar.xz a backup of that cluster, with its tiers. data.json says what a reader must find (contents.py).
+misdated.tar.xz is a small backup by a wrong clock.
 """
 
 import asyncio
@@ -23,6 +24,7 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.released import (
     celery_contents,
+    clock_contents,
     contents,
     finished_contents,
     report_contents,
@@ -65,6 +67,7 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
             cluster.wait_serving()
             tier_contents.fill(cluster.bootstrap, back_up)
             restore_contents.fill(cluster.bootstrap, penstock)
+            clock_contents.fill(cluster.bootstrap, released, Path(scratch, "misdated"))
             report_contents.fill(cluster.bootstrap)
             celery_contents.fill(cluster.bootstrap)
             asyncio.run(finished_contents.fill(cluster.bootstrap))
@@ -81,7 +84,8 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
                 cluster.kill(node_id)
         cluster.save_plan(replace(cluster.plan, tier_location=""))  # it is a path of the machine that records
         _pack(Path(scratch, "dev"), record / "data.tar.xz")
-        _pack(Path(scratch, "backup"), record / "backup.tar.xz")
+        for backup_name in ("backup", "misdated"):
+            _pack(Path(scratch, backup_name), record / f"{backup_name}.tar.xz")
     return found
 
 
@@ -118,7 +122,7 @@ def unpack(home: Path, release: str = FIRST) -> DevCluster:
     return cluster
 
 
-def unpack_backup(home: Path, release: str) -> Path:
-    """Unpack the backup, and return its folder."""
-    _extract(RECORDED / release / "backup.tar.xz", home)
-    return home / "backup"
+def unpack_backup(home: Path, release: str, name: str = "backup") -> Path:
+    """Unpack a backup, and return its folder."""
+    _extract(RECORDED / release / f"{name}.tar.xz", home)
+    return home / name

@@ -32,6 +32,9 @@ STATE = pb.MirrorPartitionState(
         interval_ms=5_000,
         stop_cause=pb.MIRROR_STOP_CAUSE_GAP,
         problem="the source has deleted records",
+        access=pb.AccessComparison(
+            verdict=pb.ACCESS_VERDICT_FAILS, user_count=3, users=["bob"], notes=["bob has no login here"]
+        ),
     ),
 )
 
@@ -49,6 +52,11 @@ def fill(bootstrap: str, admin: blocking.Admin) -> None:
         _copy_offset(bootstrap, part, group, offset, final=group == "moved")
     update = pb.UpdateMirrorStateRequest(partitions=[{**part, "state": STATE}])
     ask(bootstrap, MirrorServiceStub, "UpdateMirrorState", update)
+
+
+def add_group(bootstrap: str, admin: blocking.Admin, group: str) -> None:
+    """Copy the offset of a further group."""
+    _copy_offset(bootstrap, _part(admin), group, START)
 
 
 def _part(admin: blocking.Admin) -> dict[str, Any]:
@@ -69,13 +77,14 @@ def _copy_offset(bootstrap: str, part: dict[str, Any], group: str, offset: int, 
 
 def describe(bootstrap: str) -> Iterator[tuple[str, Any]]:
     """Give the facts of the mirrored topics, without the age of their reports."""
-    for topic in ask(
-        bootstrap, MirrorServiceStub, "ListMirrors", pb.ListMirrorsRequest(include_partitions=True)
-    ).topics:
+    request = pb.ListMirrorsRequest(include_partitions=True, include_access_details=True)
+    for topic in ask(bootstrap, MirrorServiceStub, "ListMirrors", request).topics:
+        topic.access.ClearField("age_ms")
         for state in topic.partitions:
             state.progress.ClearField("age_ms")
         yield f"mirror {topic.name} source live", [topic.source_cluster, topic.source_topic]
         yield f"mirror {topic.name} states live", [MessageToDict(state) for state in topic.partitions]
+        yield f"mirror {topic.name} access live", MessageToDict(topic.access)
 
 
 def copy_more(bootstrap: str) -> None:

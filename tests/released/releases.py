@@ -25,6 +25,8 @@ SINCE_LINEAGE = RELEASES[4:]
 """These have a restored topic with its lineage, request ids, and their tier in a catalog."""
 SINCE_CELERY = RELEASES[5:]
 """These have Celery's tasks, the report of a backup service, and a commit that lists finished records."""
+SINCE_PRIORITIES = RELEASES[6:]
+"""These have priorities, quotas of prefixes, copied users, Celery's revocations, and a backup by a wrong clock."""
 
 
 def read(release: str, name: str) -> Any:

@@ -16,16 +16,29 @@ from penstock.storage import Store
 from tests.nodes import fresh_cluster, running
 from tests.released import (
     celery_contents,
+    clock_contents,
     contents,
     finished_contents,
     mirror_contents,
+    priority_contents,
     queue_contents,
+    quota_contents,
     report_contents,
     restore_contents,
+    revocation_contents,
     tier_contents,
+    user_contents,
 )
 from tests.released.left_data import CALM, NOTHING_EXPIRES, segments, unpack, unpack_backup
-from tests.released.releases import LATER, SINCE_CELERY, SINCE_LINEAGE, SINCE_MIRRORS, SINCE_TIERS, read
+from tests.released.releases import (
+    LATER,
+    SINCE_CELERY,
+    SINCE_LINEAGE,
+    SINCE_MIRRORS,
+    SINCE_PRIORITIES,
+    SINCE_TIERS,
+    read,
+)
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -99,6 +112,11 @@ def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -
             celery_contents.check_that_the_tasks_go_on(boot)
             seen_notes._seen.clear()  # as in a new process, since `check` has read the group's offsets
             asyncio.run(finished_contents.check_that_only_the_rest_is_processed(boot))
+        if release in SINCE_PRIORITIES:
+            quota_contents.check_that_growth_is_refused(admin)
+            priority_contents.check_that_a_worker_gets_every_priority(boot)
+            revocation_contents.check_that_only_the_revoked_task_is_left_out(boot, tmp_path)
+            user_contents.check_that_the_copy_goes_on(boot)
         admin.create_topic("again", 1, 3, contents.TOPIC_SETTINGS)
         assert admin.describe_topic("again").config == admin.describe_topic("settings").config
     shutil.rmtree(cluster.home)
@@ -121,3 +139,9 @@ def test_the_backup_is_restored_whole(
             restore_contents.check_what_is_remembered(cluster.bootstrap, read(release, "data.json"))
         if release in SINCE_CELERY:
             celery_contents.check_that_the_tasks_go_on(cluster.bootstrap)
+        if release in SINCE_PRIORITIES:
+            with blocking.Admin(cluster.bootstrap) as admin:
+                quota_contents.check_that_growth_is_refused(admin)
+            priority_contents.check_that_a_worker_gets_every_priority(cluster.bootstrap)
+            revocation_contents.check_that_only_the_revoked_task_is_left_out(cluster.bootstrap, tmp_path)
+            clock_contents.check_the_true_time(unpack_backup(tmp_path, release, "misdated"))
