@@ -34,6 +34,9 @@ endef
 # One stamp an extra, which stands for the extras within it too. Installing again happens only when one of these has changed.
 COMPILED := proto/penstock/protocol client client/producer storage node/network/http2
 INSTALLED := pyproject.toml requirements.lock setup.py $(wildcard $(COMPILED:=/*.[ch]))
+# C is optional. But a module that is older than its source must compile, or it would go on running the old code.
+OUTDATED = $(shell for module in $(wildcard $(COMPILED:=/*.so)); do find $${module%%.*}.c $(wildcard $(COMPILED:=/*.h)) -newer $$module 2>/dev/null; done)
+MUST_COMPILE = $(if $(filter-out 0,$(PENSTOCK_PURE)),,$(if $(OUTDATED),PENSTOCK_REQUIRE_COMPILED=1))
 WITHIN_test := node
 WITHIN_bench := node
 WITHIN_docs := node
@@ -42,7 +45,7 @@ $(VENV)/.installed-%: $(INSTALLED)
 	$(ENVIRONMENT)
 	@echo "installing penstock[$*] into $(VENV)"
 	@again=$$(test ! -e $(VENV)/.unfinished || echo --reinstall); touch $(VENV)/.unfinished; \
-	{ $(UV) pip install --python $(BIN)/python $$again $(VERSIONS) $(PIP) --editable '.[$*]' 2>&1 && rm $(VENV)/.unfinished; } | grep -v '^ [-+~] '; \
+	{ $(MUST_COMPILE) $(UV) pip install --python $(BIN)/python $$again $(VERSIONS) $(PIP) --editable '.[$*]' 2>&1 && rm $(VENV)/.unfinished; } | grep -v '^ [-+~] '; \
 	test ! -e $(VENV)/.unfinished || $(FAILED)
 	@touch $(patsubst %,$(VENV)/.installed-%,$* $(WITHIN_$*))
 

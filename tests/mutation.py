@@ -25,6 +25,10 @@ Patch = tuple[Any, Any, Any]
 """A class, module or dict, one of its names, and the value that this name gets."""
 
 
+def before_a_bug() -> None:
+    """Do nothing. A run that needs intact code replaces this, to skip the test (tests/coverage/deliberate_bugs.py)."""
+
+
 class Edit:
     """A change to the source of the function `name` of a class or module.
 
@@ -68,6 +72,7 @@ class Edit:
         return source
 
     def _code(self) -> CodeType:
+        before_a_bug()
         scope: dict[str, Any] = {}
         exec(self.source(), self.function.__globals__, scope)
         return undecorated(scope[self.function.__name__]).__code__
@@ -101,6 +106,7 @@ def applied(*changes: Change) -> Iterator[None]:
 
 def mutant_of(kind: Any, right: str, wrong: str) -> Any:
     """Return a copy of a class or function, as it is when its module says `wrong` in the place of `right`."""
+    before_a_bug()
     module = inspect.getmodule(kind)
     assert isinstance(module, ModuleType)
     source = inspect.getsource(module)
@@ -143,6 +149,7 @@ class Mutant:
 
     def apply(self) -> Any:
         """Return the context within which the code is broken."""
+        before_a_bug()
         return applied(*self.changes)
 
     def failure_of(self, seed: int) -> str | None:

@@ -46,15 +46,15 @@ def _git(*arguments: str, check: bool = True) -> str:
     return done.stdout
 
 
-def _usual_base() -> str:
-    """On main itself, the changes are those that have not been pushed."""
+def usual_base() -> str:
+    """Return what to compare with. On main itself, the changes are those that have not been pushed."""
     is_on_main = _git("branch", "--show-current").strip() == "main"
     return (is_on_main and _git("rev-parse", "--abbrev-ref", "@{upstream}", check=False).strip()) or "main"
 
 
 def changed_tests(base: str | None) -> list[str]:
     """Name the tests that differ from where this branch has left `base`, committed or not."""
-    fork = _git("merge-base", base or _usual_base(), "HEAD").strip()
+    fork = _git("merge-base", base or usual_base(), "HEAD").strip()
     files = _git("diff", "--name-only", "--no-renames", "-z", fork, "--", "tests").split("\0")
     files += _git("ls-files", "--others", "--exclude-standard", "-z", "tests").split("\0")
     return [

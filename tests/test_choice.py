@@ -1,11 +1,15 @@
 """`make test-for` finds the tests of each kind of file, and runs the closest first."""
 
+import os
+import shutil
 import subprocess
+from dataclasses import replace
 
 import pytest
 
-from tests.coverage import run_for
-from tests.coverage.choice import Project, by_gain, choose
+from tests import repeat
+from tests.coverage import ROOT, run_for
+from tests.coverage.choice import Project, Reason, by_gain, choose
 from tests.coverage.module_map import ModuleMap
 from tests.coverage.references import is_test, users_of
 
@@ -53,7 +57,7 @@ MAP = ModuleMap(
         "node/adding.py": {"tests/test_sums.py": 1},
     },
 )
-PROJECT = Project(SECONDS, users_of(set(FILES), FILES.__getitem__), MAP)
+PROJECT = Project(SECONDS, users_of(set(FILES), FILES.__getitem__), MAP, FILES.__getitem__)
 
 
 @pytest.mark.parametrize(
@@ -97,7 +101,54 @@ def test_what_the_map_lacks_is_said():
     said = "\n".join(run_for.warnings(PROJECT, changed, choose(PROJECT, changed)))
     assert "a function of storage/unused.py," in said
     assert "lacks records of 2 of 10 test files" in said
-    assert "No test is known for storage/unused.py." in said
+
+
+def test_code_without_a_test_and_c_that_is_not_compiled_are_gaps(tmp_path):
+    changed = ["storage/store.py", "storage/unused.py", "storage/compiled_sums.c", "storage/deleted.py"]
+    (tmp_path / "storage").mkdir()
+    for file in (*changed[:3], "storage/compiled_sums.pyi"):
+        (tmp_path / file).touch()
+    untested, not_compiled = run_for.gaps(changed, choose(PROJECT, changed), tmp_path)
+    assert "no test is known for storage/unused.py." in untested
+    assert "compiled_sums.c is not compiled" in not_compiled
+    (tmp_path / "storage/compiled_sums.abi3.so").touch()
+    assert list(run_for.gaps(changed, choose(PROJECT, changed), tmp_path)) == [untested]
+
+
+@pytest.mark.parametrize(
+    ("built_at", "pure", "is_required"), [(None, "", False), (3, "", False), (1, "0", True), (1, "1", False)]
+)
+def test_c_must_compile_only_if_an_older_module_would_stay(tmp_path, built_at, pure, is_required):
+    shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "storage").mkdir()
+    times = dict.fromkeys(("pyproject.toml", "requirements.lock", "setup.py", "storage/sums.c"), 2)
+    for file, time in (times | ({"storage/sums.abi3.so": built_at} if built_at else {})).items():
+        (tmp_path / file).touch()
+        os.utime(tmp_path / file, (time, time))
+    environment = {"PATH": os.environ["PATH"], "PENSTOCK_PURE": pure}
+    commands = subprocess.check_output(["make", "-n", ".venv/.installed-test"], cwd=tmp_path, env=environment)
+    assert (b"PENSTOCK_REQUIRE_COMPILED=1" in commands) == is_required
+
+
+def test_the_tests_of_code_that_reads_a_constant_come_last():
+    assert list(choose(PROJECT, ["storage/loader.py"]).tests) == ["tests/test_pages.py"]
+    texts = FILES | {"storage/loader.py": "MOST: int = 1", "node/adding.py": "loader.MOST"}
+    tests = choose(replace(PROJECT, read=texts.__getitem__), ["storage/loader.py"]).tests
+    assert list(tests.items()) == [("tests/test_pages.py", Reason.RUNS), ("tests/test_sums.py", Reason.RUNS_A_USER)]
+
+
+@pytest.mark.parametrize(
+    ("user", "text", "file"),
+    [
+        ("client/cli/nouns.py", 'A = "a.b groups.group"', "client/cli/groups/group.py"),
+        ("tests/a/test_a.py", 'run("program")', "tests/a/program.py"),
+        ("tests/a/test_a.py", 'start("--include tests.b.program")', "tests/b/program.py"),
+        ("tests/a/test_a.py", 'HERE / "program.py"', "tests/b/program.py"),
+        ("tests/a/test_a.py", 'Path(__file__).with_name("programs")', "tests/a/programs/one.py"),
+    ],
+)
+def test_a_file_that_is_loaded_by_name_has_its_user(user, text, file):
+    assert users_of({user, file}, {user: text, file: ""}.__getitem__)[file] == {user}
 
 
 def test_a_path_may_be_a_folder_or_lead_through_a_link():
@@ -111,7 +162,7 @@ def test_a_wrong_path_is_refused_with_similar_ones(path):
         run_for.named_files(path, FILES)
 
 
-def test_the_changes_are_all_that_this_branch_has_made(tmp_path):
+def test_the_changes_are_all_that_this_branch_has_made(tmp_path, monkeypatch):
     def git(*arguments):
         identity = ["-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"]
         subprocess.run(["git", *identity, *arguments], cwd=tmp_path, check=True, capture_output=True)
@@ -132,3 +183,8 @@ def test_the_changes_are_all_that_this_branch_has_made(tmp_path):
     (tmp_path / "deleted").unlink()
     (tmp_path / "untracked").touch()
     assert run_for.changed_files("main", tmp_path) == ["committed", "deleted", "edited", "untracked"]
+    monkeypatch.chdir(tmp_path)
+    assert repeat.usual_base() == "main"
+    git("switch", "main")
+    git("branch", "--set-upstream-to=work")
+    assert repeat.usual_base() == "work"

@@ -102,8 +102,8 @@ def test_a_process_that_is_killed_has_left_its_arcs(checkout):
     assert len(lines) == 2
 
 
-def record_of(file, arcs, on_import=None, *, is_whole=True):
-    return records.make(Result(file, 1.0, 1, 0, [], Path()), arcs, on_import or {}, is_whole=is_whole)
+def record_of(file, arcs, on_import=None, *, is_whole=True, began_ns=2**63):
+    return records.make(Result(file, 1.0, 1, 0, [], Path(), began_ns), arcs, on_import or {}, is_whole=is_whole)
 
 
 def test_importing_a_module_does_not_count_for_the_map(checkout):
@@ -149,6 +149,15 @@ def test_arcs_of_a_module_that_has_changed_do_not_count(checkout):
     assert totals.outdated == {record.file}
 
 
+def test_arcs_of_a_module_that_was_edited_during_the_run_do_not_count(checkout):
+    began_ns, totals = (checkout / "release.py").stat().st_mtime_ns, reports.Totals()
+    (checkout / "storage" / "signs.py").write_text(f"{MODULE}def (")
+    record = record_of("tests/test_a.py", {"storage/signs.py": {"9 10"}}, began_ns=began_ns)
+    totals.add(record.file, [record], records.checksum)
+    assert not totals.reached
+    assert totals.outdated == {record.file}
+
+
 def test_the_cores_are_those_of_the_import_rules():
     core, in_package = "node/partitions/replication/leader.py", "node/schemas/avro/format.py"
     assert reports.cores([core, "storage/store.py", in_package]) == [core, in_package]
@@ -174,18 +183,48 @@ def test_folders_and_files_select_whole_test_files():
     assert measure.selected(paths, tests) == {tests[0]: [tests[0]], tests[2]: [tests[2]]}
 
 
+def results_of(folder, sources, *options):
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n  deliberate_bug\n  nightly\n  timeout")
+    for name, source in sources.items():
+        (folder / f"test_{name}.py").write_text(source)
+    runs = {name: [f"--rootdir={folder}", *options, str(folder / f"test_{name}.py")] for name in sources}
+    plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "pytest_reportlog.plugin,tests.selection"}
+    return list(processes.results(runs, 1, lambda _: plugins))
+
+
+WITH_BUGS = """
+import pytest
+from tests.mutation import Edit, Mutant, mutant_of
+def one(): return 1
+def test_mutant_in_name_only(): pass
+@pytest.mark.deliberate_bug
+def test_marked(): pass
+def test_edit():
+    with Edit(pytest.importorskip(__name__), "one", "1", "2").apply(): pass
+@pytest.mark.nightly
+def test_copy(): mutant_of(Edit, "class Edit:", "class  Edit:")
+@pytest.mark.nightly
+def test_search(): Mutant("a", "1", "b", budget=1).apply()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("without", "passed"), [("all", 1), ("nightly", 3)])
+def test_deliberate_bugs_are_left_out_whatever_else_is_selected(tmp_path, without, passed):
+    (result,) = results_of(tmp_path, {"bugs": WITH_BUGS}, f"--without-bugs={without}", "-k", "not slow")
+    assert (result.passed, result.skipped, result.failed) == (passed, 0, [])
+
+
 @pytest.mark.long
 def test_each_file_has_its_own_result_whatever_the_others_do(tmp_path):
     sources = {
         "failing": "def test_a(): assert 1 == 2\ndef test_b(): pass",
-        "dying": "import os\ndef test_a(): os._exit(9)",
+        "dying": "import os\ndef test_a(): pass\ndef test_b(): os._exit(0)",
+        "aborting": "import pytest\ndef test_a(): pass\ndef test_b(): pytest.exit('enough')",
         "empty": "",
     }
-    for name, source in sources.items():
-        (tmp_path / f"test_{name}.py").write_text(source)
-    runs = {name: [f"--rootdir={tmp_path}", str(tmp_path / f"test_{name}.py")] for name in sources}
-    plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "pytest_reportlog.plugin,tests.selection"}
-    results = list(processes.results(runs, 1, lambda _: plugins))
+    results = results_of(tmp_path, sources)
     found = [(result.passed, [name.rpartition("::")[2] for name in result.failed]) for result in results]
-    assert found == [(1, ["test_a"]), (0, ["dying"]), (0, [])]
+    assert found == [(1, ["test_a"]), (1, ["dying"]), (1, ["aborting"]), (0, [])]
+    assert [result.is_whole for result in results] == [True, False, False, True]
     assert not any(result.folder.exists() for result in results)

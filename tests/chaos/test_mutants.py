@@ -20,6 +20,7 @@ HERE = ("acked at the local commit", "reads above HW", "unknown is failed")
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", HERE)
+@pytest.mark.deliberate_bug
 def test_a_bug_makes_a_run_invalid(name: str, tmp_path: Path) -> None:
     try:
         find_binary()

@@ -10,6 +10,7 @@ import pytest
 import penstock.client
 from penstock.client.network import forks
 from tests.client.conftest import ServedCluster
+from tests.coverage import probe
 
 pytestmark = pytest.mark.long
 
@@ -56,7 +57,10 @@ asyncio.run(main())
 """
 
 
-def test_a_producer_loads_no_other_client_and_nothing_after_its_import(served: ServedCluster) -> None:
+def test_a_producer_loads_no_other_client_and_nothing_after_its_import(
+    served: ServedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv(probe.JOURNAL, raising=False)  # coverage.py would import modules of its own
     served.cluster.create("t")
     others = [f"penstock.client.{name}" for name in ("admin", "consumer", "cli", "places", "schemas.avro")]
     others += ["sqlite3", "cryptography", "pydantic", "opentelemetry", "typer", "rich"]

@@ -13,6 +13,7 @@ docs/internals/coverage.md describes both commands.
 | `references` | which files import or name a file |
 | `choice` | chooses the test files for a change, and their order |
 | `processes` | runs each test file in a pytest of its own |
+| `deliberate_bugs` | leaves out the tests that break the code on purpose |
 """
 
 from pathlib import Path

@@ -6,8 +6,10 @@ rather than too few:
 - A file that the map does not know, such as a new module, a helper, C or a page, stands for its users, and those for
   theirs, up to the first modules that the map knows.
 - A test file without a record is chosen if any chain of references leads from it to the changed file.
+- Reading a constant leaves no trace in the map. So the tests of the files that name one are chosen too, as the last.
 """
 
+import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -19,6 +21,7 @@ from tests.coverage.references import Users, is_test
 
 THROUGH_CONFTEST = 10
 """The distance from a conftest.py to the tests below it. It is long, since most of them need little of it."""
+_CONSTANT = re.compile(r"^ *([A-Z][A-Z0-9_]*)(?::.*)? = ", re.MULTILINE)
 
 
 class Reason(IntEnum):
@@ -29,6 +32,7 @@ class Reason(IntEnum):
     USES_A_USER = 2
     RUNS = 3
     MAY_REACH = 4
+    RUNS_A_USER = 5
 
 
 @dataclass(frozen=True)
@@ -39,6 +43,8 @@ class Project:
     """Of each test file that there is."""
     users: Users
     map: ModuleMap
+    read: Callable[[str], str]
+    """Gives the text of a file."""
 
 
 def matches(test: str, file: str) -> bool:
@@ -69,6 +75,17 @@ def _distances(project: Project, file: str, is_end: Callable[[str], bool]) -> di
     return distances
 
 
+def _tests_of_readers(project: Project, module: str) -> set[str]:
+    """Return the test files that run the files which name a constant of this module."""
+    known, constants = project.map.modules, set(_CONSTANT.findall(project.read(module)))
+    tests: set[str] = set()
+    for user in project.users.get(module, ()):
+        if not constants.isdisjoint(re.findall(r"\w+", project.read(user))):
+            for file in _distances(project, user, known.__contains__):
+                tests.update(known.get(file, [file]))
+    return tests
+
+
 def reasons_for(project: Project, file: str) -> tuple[dict[str, tuple[Reason, int]], set[str]]:
     """Return the test files for one file, each with its reason and distance, and the modules that stand for it."""
     known = project.map.modules
@@ -76,6 +93,7 @@ def reasons_for(project: Project, file: str) -> tuple[dict[str, tuple[Reason, in
     far = _distances(project, file, lambda _: False)
     modules = near.keys() & known.keys()
     runners = {test for module in modules for test in known[module]}
+    may_read = _tests_of_readers(project, file) if file in known else set()
     found = {}
     for test in project.seconds:
         has_record = test in project.map.seconds
@@ -91,6 +109,8 @@ def reasons_for(project: Project, file: str) -> tuple[dict[str, tuple[Reason, in
             found[test] = Reason.RUNS, 0
         elif distance is not None and (distance == 1 or test in near or not has_record):
             found[test] = Reason.MAY_REACH, distance
+        elif test in may_read:
+            found[test] = Reason.RUNS_A_USER, 0
     return found, modules
 
 

@@ -89,12 +89,11 @@ def _measure(chosen: Mapping[str, list[str]], done: Path, jobs: int, files: Sequ
         print("On Python 3.14, measuring costs far less: make coverage PYTHON=python3.14 VENV=.venv-3.14", flush=True)
     probe.install(sysconfig.get_path("purelib"))
     on_import = _run_on_import(files)
-    intact = ["-k", f"not ({processes.BREAKS_THE_CODE})"]  # broken code takes branches that nothing else can
+    intact = ["--without-bugs=all"]  # broken code takes branches that nothing else can
     runs = {file: [*intact, *chosen[file]] for file in sorted(seconds, key=lambda file: -seconds[file])}
     with closing(processes.results(runs, jobs, _variables)) as results:
         for number, result in enumerate(results, len(finished) + 1):
-            has_run = result.passed > 0 or not (result.failed or result.skipped)
-            is_whole = has_run and chosen[result.file] == [result.file]
+            is_whole = result.is_whole and chosen[result.file] == [result.file]
             records.save(RECORDS, records.make(result, _arcs_in(result.folder), on_import, is_whole=is_whole))
             _log(result.file).write_text(result.output)
             with done.open("a") as listed:

@@ -20,14 +20,10 @@ from pathlib import Path
 import pytest
 
 from tests import repeat
-from tests.coverage import ROOT
+from tests.coverage import ROOT, deliberate_bugs
 
 POLL_S = 0.05
-BREAKS_THE_CODE = (
-    "(mutant or deliberate_bug or taken_away or broken_rule or broken_recovery or with_its_bug or overstepped"
-    " or two_guards) and not healed_without_it"
-)
-"""For pytest's -k: the tests that build in a deliberate bug. They test the tests."""
+ORDINARY_ENDS = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
 
 Variables = Callable[[Path], Mapping[str, str]]
 """Gives further variables for a run of pytest, which may name files in the run's temporary folder."""
@@ -41,10 +37,18 @@ class Result:
     seconds: float
     passed: int
     skipped: int
+    """Without the tests that were left out for their deliberate bugs."""
     failed: list[str]
-    """The tests that have failed, or the file if pytest itself has."""
+    """The tests that have failed, and the file if pytest has not come to its end."""
     folder: Path
     """The temporary folder of the run. It is removed when the next result is asked for."""
+    began_ns: int
+    """When the run began, by the clock that dates files."""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the run shows what its tests reach: pytest came to its end, and not all were skipped or failed."""
+        return self.file not in self.failed and (self.passed > 0 or not (self.failed or self.skipped))
 
     @property
     def output(self) -> str:
@@ -67,7 +71,8 @@ class _Run:
         self._marked = ExitStack()
         environment = self._marked.enter_context(repeat._marked_environment())
         (self._folder / "arguments").write_text("".join(f"{argument}\n" for argument in arguments))
-        options = ["--all-tiers", "-p", "no:cacheprovider", f"--report-log={self._folder / 'report'}"]
+        options = ["--all-tiers", "-p", "no:cacheprovider", "-p", deliberate_bugs.__name__]
+        options.append(f"--report-log={self._folder / 'report'}")
         with (self._folder / "output").open("wb") as output:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "pytest", *options, f"@{self._folder / 'arguments'}"],
@@ -83,11 +88,16 @@ class _Run:
         """End what pytest has left running, and read its report."""
         seconds = time.monotonic() - self._began
         self._marked.close()
-        outcomes = repeat._outcomes(self._folder / "report")
-        failed = sorted(outcomes["failed"])
-        if not failed and self.process.returncode not in {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}:
-            failed = [self._file]
-        return Result(self._file, seconds, len(outcomes["passed"]), len(outcomes["skipped"]), failed, self._folder)
+        report = self._folder / "report"
+        outcomes, events = repeat._outcomes(report), report.read_text() if report.exists() else ""
+        has_ended = '"SessionFinish"' in events and self.process.returncode in ORDINARY_ENDS
+        has_failed = not has_ended or (
+            self.process.returncode == pytest.ExitCode.TESTS_FAILED and not outcomes["failed"]
+        )
+        failed = sorted(outcomes["failed"] | ({self._file} if has_failed else set()))
+        skipped = len(outcomes["skipped"]) - events.count(f'"Skipped: {deliberate_bugs.LEFT_OUT}"')
+        began_ns = (self._folder / "arguments").stat().st_mtime_ns
+        return Result(self._file, seconds, len(outcomes["passed"]), skipped, failed, self._folder, began_ns)
 
     def close(self) -> None:
         """Kill the processes, and remove the folder."""

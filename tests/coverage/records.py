@@ -21,6 +21,8 @@ from tests.coverage.processes import Result
 Arcs = dict[str, set[str]]
 """By module."""
 
+EDITED = -1
+"""Stands for the checksum of a module that was edited during the run. It fits no source."""
 _LINE = re.compile(r"(\S+\.py) (-?\d+ -?\d+)\n")
 
 
@@ -32,7 +34,7 @@ class Record:
     seconds: float
     failed: list[str]
     is_whole: bool
-    """False if only some of its tests were selected, or if all were skipped or have failed."""
+    """False if only some of its tests were selected or have run, or if all were skipped or have failed."""
     arcs: dict[str, str]
     """By module, with commas between them."""
     checksums: dict[str, int]
@@ -67,11 +69,13 @@ def functions_run(arcs: Iterable[str], bits: Mapping[int, int]) -> int:
 def make(result: Result, arcs: Arcs, on_import: Arcs, *, is_whole: bool) -> Record:
     """Make the record of a run. What importing runs does not count for the map."""
     checksums = {module: number for module in arcs if (number := checksum(module)) is not None}
+    edited = {module for module in checksums if (ROOT / module).stat().st_ctime_ns >= result.began_ns}
+    checksums |= dict.fromkeys(edited, EDITED)  # also if the edit has been undone
     functions = {
         module: mask
         for module, number in checksums.items()
         if (beyond := arcs[module] - on_import.get(module, set()))
-        and (mask := functions_run(beyond, _function_bits(module, number)))
+        and (mask := 1 if module in edited else functions_run(beyond, _function_bits(module, number)))
     }
     joined = {module: ",".join(arcs[module]) for module in checksums}
     return Record(result.file, result.seconds, result.failed, is_whole, joined, checksums, functions)

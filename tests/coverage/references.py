@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from fnmatch import fnmatchcase
 from itertools import filterfalse
-from posixpath import basename, dirname, splitext
+from posixpath import basename, dirname, split, splitext
 
 from tests.coverage import ROOT
 
@@ -20,9 +20,13 @@ Users = dict[str, set[str]]
 CHECKS_OF_PAGES = ("tests/docs/test_references.py", "tests/docs/test_site.py")
 _PACKAGES = ("storage", "raft", "node", "client", "testing", "chaos")
 """The top folders that penstock/ links to."""
+_NOUNS = "client/cli/nouns.py"
+"""It loads the modules of the commands, which it lists in strings."""
 _FROM = re.compile(r"^[ \t]*from ([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
 _IMPORT = re.compile(r"^[ \t]*import ([\w.]+)", re.MULTILINE)
 _QUOTED = re.compile(r"""["'}]([\w*./-]+)(?=["'])""")
+_DOTTED = re.compile(r"[ =:](?<!from )(?<!import )((?:tests|penstock|benchmarks|deploy|examples)\.[\w.]*\w)")
+_WORDS = re.compile(r'"([\w. ]+)"')
 _INCLUDE = re.compile(r'^#include "(.+)"', re.MULTILINE)
 _DEFINED = re.compile(r"^(?:def|class) (\w+)", re.MULTILINE)
 
@@ -37,6 +41,12 @@ def project_files() -> list[str]:
 def is_test(file: str) -> bool:
     """Say whether pytest collects this file."""
     return file.startswith("tests/") and fnmatchcase(basename(file), "test_*.py")
+
+
+def is_helper(file: str) -> bool:
+    """Say whether this is Python of the tests that pytest does not find by itself."""
+    is_found = is_test(file) or basename(file) in {"conftest.py", "__init__.py"}
+    return file.startswith("tests/") and file.endswith(".py") and not is_found
 
 
 def module_name(file: str) -> str:
@@ -67,6 +77,18 @@ class _Index:
                 names.append(name if (name := f"{absolute}.{member}") in self._modules else absolute)
         yield from (self._modules[name] for name in names if name in self._modules)
 
+    def loaded(self, user: str, text: str) -> Iterator[str]:
+        """Yield the modules that a text may load by name: within a command, or from its own package."""
+        if user == _NOUNS:
+            dotted, relative = [], " ".join(_WORDS.findall(text)).split()
+        elif user.startswith("tests/"):
+            dotted, relative = _DOTTED.findall(text), _WORDS.findall(text)
+        else:
+            return
+        package = module_name(f"{dirname(user)}/__init__.py")
+        names = [*dotted, *(f"{package}.{name}" for name in relative)]
+        yield from (self._modules[name] for name in names if name in self._modules)
+
     def named(self, user: str, text: str) -> Iterator[str]:
         """Yield the files that the strings of a text name: as a module, by the end of their path, or by a pattern."""
         strings = set(_QUOTED.findall(text))
@@ -77,8 +99,10 @@ class _Index:
                 yield from (self._modules[name] for name in (string, f"{string}.__main__") if name in self._modules)
             end = re.sub(r"^(\.*/)+", "", string)
             if "*" not in end:
-                for file in self._by_name.get(basename(end), ()):
-                    is_near = file.startswith(home) or basename(dirname(file)) in words
+                namesakes = self._by_name.get(basename(end), ())
+                for file in namesakes:
+                    is_only_helper = len(namesakes) == 1 and user.startswith("tests/") and file.startswith("tests/")
+                    is_near = is_only_helper or file.startswith(home) or basename(dirname(file)) in words
                     if file == end or (file.endswith(f"/{end}") and is_near):
                         yield file
             elif (suffix := splitext(end)[1]) not in {"", ".py"}:
@@ -97,11 +121,15 @@ def users_of(files: set[str], read: Callable[[str], str]) -> Users:
             sources[dirname(user)].append(user)
             text = read(user)
             is_reader = user.startswith(("tests/", "docs/"))  # the product names pages only in its messages
-            named = filterfalse(is_test, index.named(user, text))  # a list of tests does not use them
+            # A list of tests does not use them.
+            named = filterfalse(is_test, (*index.named(user, text), *index.loaded(user, text)))
             for file in (*index.imported(user, text), *named):
                 if file != user and (is_reader or not file.endswith(".md")):
                     users[file].add(user)
     for file in files:
+        if is_helper(file) and not users[file]:  # it may be run with all of its folder
+            above, folder = split(dirname(file))
+            users[file] |= {user for user in sources.get(above, ()) if f'"{folder}"' in read(user)}
         if not file.endswith(".py"):
             users[file] |= set(_further_users(file, files, read, users, sources)) & files
     return dict(users)

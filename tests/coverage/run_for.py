@@ -19,7 +19,9 @@ REASONS = {
     Reason.USES_A_USER: "import or name one of its users",
     Reason.RUNS: "run its functions, or those of its users",
     Reason.MAY_REACH: "may reach it through other files",
+    Reason.RUNS_A_USER: "run code that reads its constants",
 }
+CODE = (".py", ".c", ".h", ".proto")
 SHOWN = 5
 """How many files of a list are named."""
 
@@ -61,7 +63,7 @@ def _project(files: Sequence[str], changed: Sequence[str]) -> Project:
     with_deleted = {*files, *changed}
     known = module_map.load().only(with_deleted.__contains__)
     seconds = known.expected_seconds(filter(references.is_test, files))
-    return Project(seconds, references.users_of(with_deleted, _read), known)
+    return Project(seconds, references.users_of(with_deleted, _read), known, _read)
 
 
 def plan(project: Project, choice: Choice, jobs: int, *, is_complete: bool) -> Iterator[str]:
@@ -90,14 +92,24 @@ def warnings(project: Project, changed: Sequence[str], choice: Choice) -> Iterat
         yield "Those run if their imports may reach the change. `make coverage PYTEST_ARGS=FILE` records a test file."
     if any(file.endswith(".proto") for file in changed):
         yield "The tests see a change to a .proto file only after `make proto`."
-    if choice.untested:
-        yield f"No test is known for {_some(choice.untested)}. Run `make test`."
+    if others := [file for file in choice.untested if not file.endswith(CODE)]:
+        yield f"No test is known for {_some(others)}."
+
+
+def gaps(changed: Sequence[str], choice: Choice, root: Path = ROOT) -> Iterator[str]:
+    """Yield why some changed code stays untested even if all chosen tests pass."""
+    if untested := [file for file in choice.untested if file.endswith(CODE) and (root / file).exists()]:
+        yield f"NOT TESTED: no test is known for {_some(untested)}. Write one, or give its test to pytest yourself."
+    sources = [root / file for file in changed if file.endswith(".c") and (root / file).with_suffix(".pyi").exists()]
+    for source in sources:
+        if source.exists() and not any(source.parent.glob(f"{source.stem}.*so")):
+            yield f"NOT TESTED: {source.name} is not compiled. To see why: PENSTOCK_REQUIRE_COMPILED=1 make -B test-for"
 
 
 def _run(choice: Choice, options: argparse.Namespace) -> list[str]:
     """Run the tests, and return those that have failed."""
     common = [*([] if options.keep_going else ["--exitfirst"]), *options.arguments]
-    no_searches = ["-k", f"not (nightly and {processes.BREAKS_THE_CODE})"]
+    no_searches = ["--without-bugs=nightly"]
     runs = {test: [*([] if test in choice.of_harness else no_searches), *common, test] for test in choice.tests}
     failed, has_run = [], False
     with closing(processes.results(runs, options.jobs)) as results:
@@ -116,7 +128,7 @@ def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.coverage.run_for", description=__doc__)
     add = parser.add_argument
     add("files", nargs="*", help="files or folders (those that differ from the base)")
-    add("--base", default="main", help="the branch or commit to compare with (main)")
+    add("--base", help="the branch or commit to compare with (main, or on main its upstream)")
     add("--jobs", type=int, default=3, help="test files that run at a time (3)")
     add("--keep-going", action="store_true", help="go on after a failure")
     add("--list", action="store_true", help="only list the test files")
@@ -127,17 +139,8 @@ def _options() -> argparse.Namespace:
     return options
 
 
-def main() -> int:
-    """Choose and run. Return 1 if a test has failed or a named file has none, and 130 after an interruption."""
-    options, files = _options(), references.project_files()
-    changed = sorted({file for name in options.files for file in named_files(name, files)})
-    changed = changed or changed_files(options.base)
-    if not changed:
-        print(f"nothing differs from {options.base}; name files with FILE=storage/store.py")
-        return 0
-    project = _project(files, changed)
-    choice = choose(project, changed)
-    print(f"the tests for {_some(changed)}", *warnings(project, changed, choice), sep="\n")
+def _carry_out(project: Project, choice: Choice, options: argparse.Namespace) -> int:
+    """Say the plan and run it. Return the exit code."""
     if not choice.tests:
         return 1 if options.files else 0
     print(*plan(project, choice, options.jobs, is_complete=options.list), sep="\n", flush=True)
@@ -151,6 +154,25 @@ def main() -> int:
         return repeat.INTERRUPTED
     print(*(f"FAILED {test}" for test in failed) if failed else ["no test has failed"], sep="\n")
     return 1 if failed else 0
+
+
+def main() -> int:
+    """Choose and run. Return 1 if a test has failed or some code has none, and 130 after an interruption."""
+    options, files = _options(), references.project_files()
+    changed = sorted({file for name in options.files for file in named_files(name, files)})
+    base = options.base or repeat.usual_base()
+    changed = changed or changed_files(base)
+    if not changed:
+        print(f"nothing differs from {base}; name files with FILE=storage/store.py, or a commit with BASE=HEAD~1")
+        return 0
+    project = _project(files, changed)
+    choice = choose(project, changed)
+    print(f"the tests for {_some(changed)}", *warnings(project, changed, choice), sep="\n")
+    code = _carry_out(project, choice, options)
+    for gap in gaps(changed, choice):
+        print(gap)
+        code = code or 1
+    return code
 
 
 if __name__ == "__main__":

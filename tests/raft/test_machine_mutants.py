@@ -347,6 +347,7 @@ def test_holds(scenario: Scenario, monkeypatch: Patch) -> None:
 
 
 @pytest.mark.parametrize(("scenario", "mutant"), FOCUSED)
+@pytest.mark.deliberate_bug
 def test_fails_with_the_override_switched_off(
     scenario: Scenario, mutant: type[RaftMachine], monkeypatch: Patch
 ) -> None:
@@ -355,6 +356,7 @@ def test_fails_with_the_override_switched_off(
 
 
 @pytest.mark.parametrize(("mutant", "seeds"), SIMULATED)
+@pytest.mark.deliberate_bug
 def test_the_simulator_catches(mutant: dict[str, Any], seeds: int) -> None:
     for seed in range(seeds):
         try:

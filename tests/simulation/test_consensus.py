@@ -74,6 +74,7 @@ def test_a_plan_survives_json_and_runs_with_actions_left_out() -> None:
     assert half.hash != whole.hash
 
 
+@pytest.mark.deliberate_bug
 def test_a_failing_world_says_what_is_violated_and_records_its_steps() -> None:
     mutant = next(mutant for mutant in MUTANTS if mutant.name == "ForgetfulJournal")
     result = run(0, record=True, options=Options.of(0, **mutant.worlds.options))

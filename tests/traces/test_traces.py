@@ -24,6 +24,7 @@ def test_passes_on_the_real_code(name: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "mutant"), PAIRS)
+@pytest.mark.deliberate_bug
 def test_fails_with_its_mutant(name: str, mutant: str) -> None:
     violation = play_mutant(TRACES[name], BY_NAME[mutant])
     assert violation is not None

@@ -218,6 +218,7 @@ def test_a_history_has_exactly_its_anomalies(name, tmp_path):
 
 
 @pytest.mark.parametrize(("module", "code", "broken", "name"), MUTANTS, ids=[one[1] for one in MUTANTS])
+@pytest.mark.deliberate_bug
 def test_a_mutant_judges_a_history_wrongly(module, code, broken, name, *, tmp_path, monkeypatch):
     source, names = inspect.getsource(module), {}
     assert source.count(code) == 1

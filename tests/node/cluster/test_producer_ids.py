@@ -84,6 +84,7 @@ async def test_rule_15_clusters_that_count_alike_give_out_different_ids() -> Non
     assert 10**12 < min(given) < max(given) < 2**53  # above Kafka's, and exact in JavaScript
 
 
+@pytest.mark.deliberate_bug
 async def test_the_mutant_whose_base_ignores_the_uuid_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(producer_ids, "sha256", lambda text: sha256(text.partition(b"/")[0]))
     with pytest.raises(AssertionError):

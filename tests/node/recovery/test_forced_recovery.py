@@ -227,6 +227,7 @@ MUTANTS: dict[str, tuple[object, str, Any]] = {
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
+@pytest.mark.deliberate_bug
 def test_a_broken_recovery_is_noticed(node: Node, monkeypatch: pytest.MonkeyPatch, mutant: str) -> None:
     monkeypatch.setattr(*MUTANTS[mutant])
     assert recover(node, *LOST, "--yes").exit_code == 0

@@ -126,6 +126,7 @@ async def test_rule_61_a_comparison_does_not_hold_for_the_next_leader(site):
     assert (await inspected(site.source, site.end)).fault.kind is SourceFaultKind.DIVERGED
 
 
+@pytest.mark.deliberate_bug
 async def test_mutant_that_compares_nothing_joins_two_histories(site, monkeypatch):
     monkeypatch.setattr(lost_epochs.LostEpochJudge, "__call__", lambda judge, one, _: judge.verdicts.setdefault(one))
     with pytest.raises(AssertionError):

@@ -181,6 +181,7 @@ async def test_rule_60_only_kafkas_first_empty_answer_proves_that_the_last_batch
     assert bool(read.fault and "write one more record" in read.fault.message) == (case == "other server")
 
 
+@pytest.mark.deliberate_bug
 async def test_mutant_that_believes_every_server_fills_offsets_that_have_records(penstock, monkeypatch):
     as_kafka_3(monkeypatch)
     with pytest.raises(AssertionError):

@@ -126,6 +126,7 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.deliberate_bug
 def test_each_mutant_of_rule_80_is_caught(name, monkeypatch):
     monkeypatch.setattr(*MUTANTS[name])
     with pytest.raises((pytest.fail.Exception, PenstockError)):

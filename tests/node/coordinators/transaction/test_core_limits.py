@@ -66,6 +66,7 @@ def test_rule_15_a_takeover_gives_up_a_producer_id_that_another_cluster_may_have
     assert stand.begun("c", 2) == TransactionKey(101, 1)
 
 
+@pytest.mark.deliberate_bug
 def test_the_mutant_that_keeps_such_a_producer_id_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         TransactionStateTransitions, "_is_own", property(lambda _: bool, lambda *_: None), raising=False

@@ -200,6 +200,7 @@ def test_rule_20_late_offsets_of_a_member_that_has_dropped_its_id_are_not_staged
     assert (code, program.committed) == (ErrorCode.UNKNOWN_MEMBER_ID, 10)
 
 
+@pytest.mark.deliberate_bug
 def test_the_mutant_that_stages_them_is_noticed(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "generation_at", lambda *_: 0)
     monkeypatch.setattr(transactions, "_owner", lambda *_: (MEMBER, generation_of(GENERATION)))  # this world's only one

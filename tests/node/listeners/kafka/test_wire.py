@@ -15,6 +15,8 @@ HUGE = (2**31 - 1).to_bytes(4, "big")
 
 @pytest.mark.parametrize("frame", [HUGE, HUGE + bytes(100), b"\xff\xff\xff\xfe", b"\x00\x00\x00\x02\x7f\xff"])
 def test_a_count_or_size_that_does_not_fit_is_refused_before_anything_is_allocated(frame):
+    with pytest.raises(wire.KafkaDecodeError):  # what only the first call allocates, as for coverage, does not count
+        DELETE_TOPICS_REQUEST.read(1, memoryview(frame))
     tracemalloc.start()
     try:
         with pytest.raises(wire.KafkaDecodeError):

@@ -386,6 +386,7 @@ MUTANTS = {
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.deliberate_bug
 async def test_a_mutant_of_rule_74_brings_a_deleted_key_back(
     make: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

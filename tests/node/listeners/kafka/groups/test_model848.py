@@ -71,6 +71,7 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.deliberate_bug
 def test_a_rule_taken_away_is_missed(name):
     text, substitute, client, changes, faults, invariant = MUTANTS[name]
     source, scope = inspect.getsource(ConsumerMember), {}

@@ -42,6 +42,7 @@ def test_no_member_takes_the_new_topic_for_the_deleted_one() -> None:
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.deliberate_bug
 def test_a_rule_taken_away_is_missed(name: str) -> None:
     *replaced, first_seed = MUTANTS[name]
     with mock.patch.object(*replaced), pytest.raises(Violation, match=r"^I[89]"):  # noqa: PT012  the first seed that shows it
