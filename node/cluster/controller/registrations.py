@@ -52,7 +52,8 @@ def registration_command(
 ) -> pb.MetadataCommand:
     """Return the command, valid for the node's present registration. Raises StaleRegistrationError.
 
-    `voters` are the voters in the Raft configuration.
+    `voters` are the voters in the Raft configuration. A recorded voter stays one when the command is applied. The
+    command must not say so itself: the node's removal from the voters may be applied first.
     """
     registration = request.registration
     known = image.nodes.get(registration.node_id)
@@ -60,9 +61,7 @@ def registration_command(
     if not follows(request, present) or former.are_of(registration):
         raise StaleRegistrationError(present)
     command = pb.RegisterNode(
-        registration=registration,
-        previous_node_epoch=present,
-        voter=registration.node_id in voters or (known is not None and known.voter),
+        registration=registration, previous_node_epoch=present, voter=registration.node_id in voters
     )
     return pb.MetadataCommand(register_node=command)
 

@@ -14,6 +14,7 @@ from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.records import config_record
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal, registration
@@ -291,6 +292,33 @@ async def test_an_unknown_topic_is_neither_altered_nor_deleted(driver: Controlle
     assert (await refusal(driver.delete(topic_id=id16("nix")))).reason is Reason.UNKNOWN_TOPIC
     assert (await refusal(driver.delete(topic_id=b"short"))).reason is Reason.INVALID_ARGUMENT
     assert (await refusal(driver.delete())).reason is Reason.INVALID_ARGUMENT
+
+
+async def test_a_deletion_that_the_view_does_not_show_in_time_has_an_unknown_outcome(
+    driver: ControllerDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After NO_CONTROLLER it would be repeated, and could delete a new topic of that name."""
+    await driver.create()
+    monkeypatch.setattr(driver.raft.machine, "_publish", lambda _: None)
+    request = pb.DeleteTopicRequest(request=v1.DeleteTopicRequest(name="orders"))
+    assert (await refusal(driver.controller.delete_topic(request, 0.001))).reason is Reason.OUTCOME_UNKNOWN
+    assert not driver.raft.image.topics
+
+
+async def test_a_request_is_not_planned_again_by_a_controller_that_was_replaced(driver: ControllerDriver) -> None:
+    topic_id = (await driver.create()).topic.topic_id
+    config = config_record(driver.view.image.topics[topic_id].config)
+    epoch = driver.view.image.topics[topic_id].config_epoch
+
+    def overtake() -> None:
+        change = metadata.AlterTopicConfig(topic_id=topic_id, config=config, config_epoch=epoch)
+        driver.raft.apply(encode(metadata.MetadataCommand(alter_topic_config=change)))
+        driver.raft.lead(driver.raft.term + 1, leader=False)
+
+    driver.raft.before_apply.append(overtake)
+    error = await refusal(driver.alter(config=v1.TopicConfig(min_insync_replicas=1)))
+    assert error.reason is Reason.NO_CONTROLLER
+    assert driver.raft.image.topics[topic_id].config.min_insync_replicas == 2
 
 
 async def test_partitions_are_added_behind_the_present_ones(driver: ControllerDriver) -> None:
@@ -631,6 +659,17 @@ async def test_a_look_at_a_node_that_fails_may_be_had_again(
 
 
 # ---- voters
+
+
+@pytest.mark.parametrize("may_vote", [True, False], ids=["its journal", "a new journal"])
+async def test_a_registration_does_not_undo_the_removal_of_a_voter(driver: ControllerDriver, may_vote: bool) -> None:
+    del driver.raft.voters[3], driver.raft.voter_journals[3]
+    removed = metadata.MetadataCommand(admit_voter=metadata.AdmitVoter(node_id=3, voter=False))
+    driver.raft.before_apply.append(lambda: driver.raft.apply(encode(removed)))
+    await driver.register(3, may_vote=may_vote)
+    assert not driver.view.image.nodes[3].voter
+    await driver.controller._voters.take_step(T, driver.raft.term)
+    assert (driver.view.image.nodes[3].voter, driver.raft.changes) == (False, [])
 
 
 async def test_rule_27_a_voter_with_a_new_journal_is_removed_and_added_before_it_counts(
