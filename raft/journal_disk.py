@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import lmdb
+from google.protobuf.message import DecodeError
 
 from penstock import _system
 from penstock.internal.v1 import raft_pb2
@@ -425,7 +426,7 @@ class LmdbJournalDisk:
         record = raft_pb2.JournalIdentity()
         try:
             record.ParseFromString(self._records[b"identity"])
-        except ValueError as error:
+        except (DecodeError, ValueError) as error:
             raise damaged("the record of its cluster and node cannot be read") from error
         if record.format > FORMAT:
             message = (

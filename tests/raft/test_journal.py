@@ -185,6 +185,53 @@ def test_a_damaged_entry_and_a_gap_are_errors(path: Path) -> None:
         RaftJournal.open(path)
 
 
+@pytest.mark.parametrize(
+    ("db", "keys", "text"),
+    [
+        (b"meta", [b"identity"], "cluster and node is missing"),
+        (b"meta", [b"state"], "term and vote are missing"),
+        (b"meta", [b"snapshot"], "begins at entry 3, but has no snapshot"),
+        (b"log", [3, 4], "do not contain the snapshot's entry 4"),
+        (b"log", [4, 5], "do not contain the snapshot's entry 4"),
+        (b"log", [3, 4, 5], "snapshot of entry 4, but no entries"),
+    ],
+)
+def test_a_journal_that_lacks_whole_records_is_refused(path: Path, db: bytes, keys: list, text: str) -> None:
+    """What is left matches its CRCs and LMDB's counts, but the node would have forgotten a vote or entries."""
+    journal = RaftJournal.open(path)
+    for index in range(2, 6):
+        journal.add(b"\0x", index, 1)
+    journal.setCurrentTerm(1, 7)
+    journal.store_snapshot(StoredSnapshot(4, 1, b"state"), keep_from=3)
+    journal.close()
+    for key in keys:
+        assert _write(path, key if db == b"meta" else key.to_bytes(8, "big"), None, db)
+    with pytest.raises(errors.DamagedJournalError, match=text):
+        RaftJournal.open(path)
+
+
+@pytest.mark.parametrize(
+    ("db", "key", "text"), [(b"meta", b"identity", "cannot be read"), (b"log", b"short", "key of an entry has 5 bytes")]
+)
+def test_a_record_that_matches_its_crc_but_has_another_form_is_damage(path: Path, db, key, text) -> None:
+    _write(path, key, _sealed(key, b"\xff"), db)
+    with pytest.raises(errors.DamagedJournalError, match=text):
+        RaftJournal.open(path)
+
+
+def test_neither_a_gap_nor_an_earlier_term_reaches_the_disk(path: Path) -> None:
+    journal = RaftJournal.open(path)
+    journal.setCurrentTerm(2, 7)
+    with pytest.raises(errors.InvariantViolation, match="does not follow"):
+        journal.add(b"\0x", 3, 2)
+    with pytest.raises(errors.InvariantViolation, match="cannot go back"):
+        journal.setCurrentTerm(1, None)
+    journal.close()
+    journal = RaftJournal.open(path)
+    assert (journal.last_index, journal.getCurrentTerm(), journal.getVotedForNodeId()) == (1, 2, 7)
+    journal.close()
+
+
 def test_no_lmdb_file_at_all_is_damage(path: Path) -> None:
     (path / "data.mdb").write_bytes(b"not a database" * 1000)
     with pytest.raises(errors.DamagedJournalError, match="LMDB"):
