@@ -1121,7 +1121,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def _on_apply_command(self, node: PeerNode, message: Message) -> None:
         """Accept a command from a peer. Library bug: it accepts any bytes, and every node unpickles them.
 
-        Test: forwarded_garbage.
+        Test: test_machine_guards.
         """
         if is_command(message["command"]):
             self._handle_by_library(node, message)

@@ -149,6 +149,15 @@ async def test_an_observer_follows_becomes_a_voter_and_a_voter_leaves(tmp_path: 
         assert cluster.applied(last) == [b"before", b"through the observer", b"with the new voter's vote"]
 
 
+async def test_reading_goes_on_after_the_inbox_was_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.raft.cluster.INBOX_MESSAGES", 1)
+    async with Members(tmp_path) as cluster:
+        member, commands = cluster.members[1], [b"%d" % number for number in range(10)]
+        for command in commands:
+            await cluster.submit(member, command)
+        assert cluster.applied(member) == commands
+
+
 async def test_a_leader_does_not_remove_itself(tmp_path: Path) -> None:
     async with Members(tmp_path, count=1) as cluster:
         alone = await cluster.leader()

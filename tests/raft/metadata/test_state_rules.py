@@ -281,6 +281,24 @@ def test_an_election_adds_nobody_but_the_leader(world: World) -> None:
     assert world.elect(None, [1, 2, 0]).refusal == pb.REFUSAL_INVALID
 
 
+def test_an_election_whose_leader_is_not_in_its_isr_is_refused(world: World) -> None:
+    before = world.partition()
+    assert world.elect(2, [1, 3]).refusal == pb.REFUSAL_INVALID
+    assert world.partition() == before
+
+
+def test_an_election_of_nobody_ends_the_leader_epoch_although_the_isr_stays(world: World) -> None:
+    before = world.partition()
+    assert world.elect(None, [1, 2, 3]).refusal == pb.REFUSAL_UNSPECIFIED
+    info = world.partition()
+    assert (info.leader, info.leader_epoch, info.isr) == (NO_LEADER, before.leader_epoch + 1, (1, 2, 3))
+
+
+def test_no_topic_commits_without_a_replica(world: World) -> None:
+    assert world.create("other", minimum=0).refusal == pb.REFUSAL_MALFORMED
+    assert "other" not in world.image.topic_ids
+
+
 def test_a_leader_that_leaves_the_isr_leaves_no_leader(world: World) -> None:
     world.alter_isr([1])
     assert world.elect(None, []).refusal == pb.REFUSAL_UNSPECIFIED

@@ -396,6 +396,17 @@ def test_who_gives_up_its_place_too_leaves_the_isr_for_the_elr_where_due() -> No
     assert (world.partition().isr, world.partition().elr) == ((other,), (info.leader,))
 
 
+def test_rule_76_who_leaves_the_isr_while_the_elr_is_down_stays_eligible() -> None:
+    world = World.with_nodes(3)
+    world.create("t")
+    for node_id in (2, 3):
+        world.fence(node_id)
+    before = world.partition()
+    assert elect(world, resignation(world.image, asked(world, leave_isr=True))).refusal == 0
+    info = world.partition()
+    assert (info.leader, info.leader_epoch, info.isr, info.elr) == (NO_LEADER, before.leader_epoch + 1, (), (1, 3))
+
+
 def test_a_resignation_of_a_former_leadership_changes_nothing() -> None:
     world = World.with_nodes(3)
     world.create("t")
