@@ -138,8 +138,11 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
             if is_marker_of_abort(removed_head.header):
                 forget_aborted(stored.rows, data, removed_head.header.producer_id, base_offset)
     stored.replace(row, [(end, state.log_end_offset)], [])
-    if end < state.high_watermark:  # happens only after an unclean election, or at a weak durability level
+    # Committed batches are cut only after an unclean election, or at a weak durability level. They were not undone,
+    # and neither were batches that an operator has given up (rule 77), which lie below `rewritten_end`.
+    if end < max(state.high_watermark, row.rewritten_end):
         producers.trim(data, end)
+        transactions = {producer_id: one for producer_id, one in transactions.items() if one.first_offset < end}
     state = state._replace(
         log_start_offset=min(state.log_start_offset, end),
         log_end_offset=end,
@@ -161,7 +164,7 @@ def _undo(producers: ProducerStateTable, row: LogRow, base_offset: int, head: Ba
         # Committed batches are not undone one by one: `truncate` trims the producers' states instead.
         return
     state = producers.get(row.data, head.header.producer_id)
-    before = state_before(row.key, state, base_offset, head)
+    before = state_before(row, state, base_offset, head)
     if before is not state:
         producers.set(row.data, head.header.producer_id, before)
 

@@ -338,14 +338,17 @@ def pack_undo(replaced: ProducerState | None, state: ProducerState) -> bytes:
 
 
 def unpack_undo(undo: bytes, state: ProducerState) -> ProducerState | None:
-    """Return the state before `state`, from what `pack_undo` returned."""
+    """Return the state before `state`, from what `pack_undo` returned.
+
+    `state` may lack its oldest batches, if the undo data of later ones is lost. Then no gap is left among them.
+    """
     if not undo:
         return None
     if undo[0] == _WHOLE:
         return unpack_producer(undo[1:])
     batches = state.batches[:-1]
-    if undo[0] == _TIME:
-        return ProducerState(state.producer_epoch, batches, _UNDO_TIME.unpack(undo)[1])
+    if undo[0] == _TIME or len(state.batches) < REMEMBERED_BATCHES:
+        return ProducerState(state.producer_epoch, batches, _UNDO_TIME.unpack_from(undo)[1]) if batches else None
     _, timestamp_ms, *dropped = _UNDO_DROPPED.unpack(undo)
     return ProducerState(state.producer_epoch, (ProducerBatch._make(dropped), *batches), timestamp_ms)
 

@@ -388,7 +388,7 @@ class Log:
                 continue
             if producer_id not in states:
                 states[producer_id] = snapshot.producer(producer_id)
-            states[producer_id] = state_before(self.key, states[producer_id], base, head)
+            states[producer_id] = state_before(snapshot.row, states[producer_id], base, head)
         return states
 
     def _is_remembered(

@@ -4,6 +4,8 @@
 
 Invariant: the key spaces `producers` and `known` have the same keys. A producer counts as unknown only if both lack it.
 Otherwise a damaged page that hides a producer would make it look unknown, and a retry would be appended a second time.
+
+The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,7 +16,7 @@ from penstock.storage import layout
 from penstock.storage.memtable import Memtable
 from penstock.storage.producers import ProducerState
 from penstock.storage.rows import ChecksummedRows
-from penstock.storage.types import LOWEST_PRODUCER_ID, PartitionKey
+from penstock.storage.types import LOWEST_PRODUCER_ID
 
 Identity = tuple[int, int]
 """Data id and producer id."""
@@ -32,21 +34,32 @@ def read_producer(rows: ChecksummedRows, data: int, producer_id: int) -> Produce
 
 
 def state_before(
-    key: PartitionKey, state: ProducerState | None, base_offset: int, head: layout.BatchHead
+    row: layout.LogRow, state: ProducerState | None, base_offset: int, head: layout.BatchHead
 ) -> ProducerState | None:
     """Return a producer's state before its newest batch, from the undo data in `head`, that batch's metadata.
 
     A producer that was forgotten since then stays forgotten, because it was idle before. But if a marker is undone, its
     transaction is open again, and needs its producer.
+
+    Where a repair has rewritten the log, the state may have later batches that were given up (rule 77). Nothing undoes
+    those, so they are left out here.
     """
+    if state is not None and base_offset < row.rewritten_end:
+        state = _below(state, head.last_offset + 1)
     if head.header.control and (state is None or not state.batches):
         return layout.unpack_marker_undo(head.undo)[0]
     if state is None:
         return None
     if not state.batches or state.batches[-1].base_offset != base_offset:
         text = f"the batch at offset {base_offset} of producer {head.header.producer_id} is missing in the producer's"
-        raise layout.damaged(f"partition {key}: {text} state")
+        raise layout.damaged(f"partition {row.key}: {text} state")
     return layout.unpack_undo(head.undo, state)
+
+
+def _below(state: ProducerState, end: int) -> ProducerState | None:
+    """Return a producer's state without its batches from `end` on, or None if it has no others."""
+    kept = tuple(batch for batch in state.batches if batch.last_offset < end)
+    return state._replace(batches=kept) if kept else None
 
 
 def scan_producers(
@@ -139,5 +152,4 @@ class ProducerStateTable:
         for producer_id in producer_ids:
             state = self.get(data, producer_id)
             if state is not None and state.batches and state.batches[-1].last_offset >= end:
-                kept = tuple(batch for batch in state.batches if batch.last_offset < end)
-                self.set(data, producer_id, state._replace(batches=kept) if kept else None)
+                self.set(data, producer_id, _below(state, end))

@@ -65,7 +65,8 @@ def unfollow(known: Open, base: int, head: BatchHead, heads_from: Callable[[int]
     if not header.control:
         return known if transaction is None or transaction.first_offset < base else _without(known, header.producer_id)
     first_offset = layout.unpack_marker_undo(head.undo)[1] if head.undo else base
-    if first_offset == base or transaction is not None:
+    # A later transaction still counts as open if its first batch was given up (rule 77). This one takes its place.
+    if first_offset == base or (transaction is not None and transaction.first_offset < base):
         return known
     is_rewritten = head.tombstones_since_ms != layout.NO_TIME
     if is_rewritten and not any(is_of_transaction(other.header, header) for other in heads_from(first_offset)):

@@ -1,0 +1,139 @@
+"""A log goes on after a repair, also if records above its high watermark were given up (rule 77).
+
+tests/node/partitions/repair has the choice of the batches.
+"""
+
+import random
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from penstock.protocol.batch import ProducerStamp
+from penstock.storage import CheckpointHighWatermark, LogBatch, Truncate, blocks, changes, layout, transactions
+from penstock.storage.producers import ACCEPT, DuplicateBatch, SequenceRefusal, check
+from tests.mutation import Edit
+from tests.node.partitions.repair.replicas import History, Replica
+from tests.storage.integrity import check_integrity
+from tests.storage.support import append, batch, done, settle, use_small_limits
+from tests.storage.test_compacted_transactions import compact
+from tests.storage.test_transactions import ended
+
+Make = Callable[..., Replica]
+PRODUCER = 7
+
+
+@pytest.fixture
+def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
+    """Make a replica that has a block for each batch, and has damaged those at some places."""
+    use_small_limits(monkeypatch)
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", 1)
+    made: list[Replica] = []
+
+    def new(batches: Sequence[LogBatch], *, committed: int, damaged: Sequence[int]) -> Replica:
+        made.append(replica := Replica(tmp_path / str(len(made))))
+        append(replica.store, replica.log, *batches)
+        done(replica.store, CheckpointHighWatermark(replica.log, committed))
+        settle(replica.store)
+        for place in damaged:
+            replica.flip(replica.blocks()[place], in_heads=True)
+        return replica
+
+    yield new
+    for replica in made:
+        replica.store.close()
+
+
+def sent(count: int, *, transactional: bool = False) -> list[LogBatch]:
+    stamps = (ProducerStamp(PRODUCER, 0, at) for at in range(count))
+    return [batch(at, value=bytes(400), stamp=stamp, transactional=transactional) for at, stamp in enumerate(stamps)]
+
+
+async def test_a_log_is_compacted_while_what_was_given_up_is_not_committed(make: Make) -> None:
+    own = make(sent(4), committed=2, damaged=[3])
+    assert await own.give_up([]) == [(3, 4)]
+    compact(own.store, own.log, 0)
+    assert sorted(own.records()) == [1, 2]
+
+
+@pytest.mark.parametrize("end", [2, 3])
+async def test_a_batch_that_was_given_up_and_cut_is_appended_when_it_is_sent_again(make: Make, end: int) -> None:
+    batches = sent(4)
+    own = make(batches, committed=1, damaged=[3])
+    await own.give_up([])
+    done(own.store, Truncate(own.log, 1, end))
+    verdicts = [check(own.log.producer(PRODUCER), each.header) for each in batches]
+    assert verdicts[: end + 1] == [*(DuplicateBatch(at, at) for at in range(end)), ACCEPT]
+
+
+@pytest.mark.parametrize("lost", [1, 2, 5])
+@pytest.mark.parametrize("end", [3, 4, 7])
+async def test_no_batch_that_stays_is_appended_twice(make: Make, lost: int, end: int) -> None:
+    """The undo data is lost with a batch, so the producer may be forgotten."""
+    batches = sent(7 + lost)
+    own = make(batches, committed=1, damaged=range(7, 7 + lost))
+    await own.give_up([])
+    done(own.store, Truncate(own.log, 1, end))
+    last, following = (check(own.log.producer(PRODUCER), each.header) for each in batches[end - 1 : end + 1])
+    is_remembered = end > 2 + lost
+    unknown = SequenceRefusal.UNKNOWN_PRODUCER
+    assert (last, following) == ((DuplicateBatch(end - 1, end - 1), ACCEPT) if is_remembered else (unknown, unknown))
+
+
+async def test_a_transaction_that_was_given_up_and_cut_is_not_open(make: Make) -> None:
+    _, *others = sent(3, transactional=True)
+    own = make([batch(0, value=bytes(400)), *others], committed=1, damaged=[1])
+    await own.give_up([])
+    assert [each.first_offset for each in own.log.open_transactions()] == [1]
+    done(own.store, Truncate(own.log, 1, 1))
+    assert (own.log.open_transactions(), own.log.producer(PRODUCER)) == ([], None)
+
+
+async def test_a_cut_opens_a_transaction_again_although_the_next_one_was_given_up(make: Make) -> None:
+    first = batch(0, value=bytes(400), stamp=ProducerStamp(PRODUCER, 0, 0), transactional=True)
+    second = batch(2, value=bytes(400), stamp=ProducerStamp(PRODUCER, 1, 0), transactional=True)
+    abort = ended(1, PRODUCER, committed=False)
+    own = make([first, abort, second], committed=1, damaged=[2])
+    await own.give_up([])
+    done(own.store, Truncate(own.log, 1, 1))
+    append(own.store, own.log, abort._replace(leader_epoch=1))
+    assert (own.records(), own.log.open_transactions()) == ({}, [])
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_a_log_that_gave_records_up_is_cut_anywhere_and_filled_again(make: Make, seed: int) -> None:
+    rng = random.Random(seed)
+    history = History(rng, 30)
+    batches, committed = history.batches, rng.randrange(15)
+    own = make(batches, committed=batches[committed].base_offset, damaged=rng.sample(range(30), 8))
+    lost = await own.give_up([])
+    cut = rng.randrange(committed, 30)
+    done(own.store, Truncate(own.log, 99, end := batches[cut].base_offset))
+    append(own.store, own.log, *batches[cut:], epoch=99)
+    gone = {at for start, stop in lost for at in range(start, min(stop, end))}
+    assert own.records() == {at: record for at, record in history.records.items() if at not in gone}
+    assert own.log.open_transactions() == []
+    check_integrity(own.store)
+
+
+MUTANTS = {
+    "a lost batch stays known": (
+        Edit(changes, "truncate", "max(state.high_watermark, row.rewritten_end)", "state.high_watermark"),
+        lambda make: test_a_batch_that_was_given_up_and_cut_is_appended_when_it_is_sent_again(make, 3),
+    ),
+    "a gap among the known batches": (
+        Edit(layout, "unpack_undo", " or len(state.batches) < REMEMBERED_BATCHES", ""),
+        lambda make: test_no_batch_that_stays_is_appended_twice(make, 1, 3),
+    ),
+    "not opened again": (
+        Edit(transactions, "unfollow", " and transaction.first_offset < base)", ")"),
+        test_a_cut_opens_a_transaction_again_although_the_next_one_was_given_up,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+async def test_a_mutant_is_noticed(make: Make, name: str) -> None:
+    edit, test = MUTANTS[name]
+    with edit.apply(), pytest.raises(AssertionError):
+        await test(make)
