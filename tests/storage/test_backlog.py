@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from penstock.storage.backlog import COMMIT_BYTES, MOST_BYTES, SMALL_BYTES, WriteBacklog
 from penstock.storage.types import PartitionKey
-from penstock.storage.writes import Append, CreateLog, Write
+from penstock.storage.writes import Append, CreateLog, DropLog, Write
 
 HALF = COMMIT_BYTES // 2
 
@@ -98,3 +98,9 @@ def test_each_log_keeps_its_order_and_nothing_is_lost(arrivals: list[list[tuple[
         numbers = [write.leader_epoch for write in taken if write.log.key.partition == log]
         assert numbers == sorted(numbers)
     assert len(taken) == number
+
+
+def test_a_log_is_not_dropped_or_made_again_before_its_earlier_writes() -> None:
+    large = [append(1, COMMIT_BYTES, number) for number in range(3)]
+    writes = [*large, DropLog(large[0].log.key), CreateLog(large[0].log.key)]
+    assert [write for group in groups(WriteBacklog(), *writes) for write in group] == writes

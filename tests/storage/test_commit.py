@@ -21,9 +21,11 @@ from penstock.storage import (
     StaleEpochError,
     Store,
     Truncate,
+    transactions,
 )
+from penstock.storage.env import SMALLEST_JOURNAL_BYTES
 from tests.storage.integrity import row_counts
-from tests.storage.support import append, batch, commit, done, key, new_log, new_store, settle
+from tests.storage.support import append, batch, commit, done, key, new_log, new_store, options, settle
 
 
 @pytest.fixture
@@ -150,3 +152,23 @@ def test_a_sweep_deletes_a_bounded_part(store: Store, monkeypatch: pytest.Monkey
     assert (row_counts(store)["blocks"], store.segments.rows) == (10, {})
     assert Committer(store).sweep()
     assert row_counts(store)["blocks"] in {6, 7}
+
+
+def test_a_group_that_is_just_too_large_for_the_empty_journal_is_durable(tmp_path: Path) -> None:
+    """Its payload is smaller than the journal, but its heads do not fit too."""
+    with contextlib.closing(new_store(tmp_path, journal_bytes=SMALLEST_JOURNAL_BYTES)) as store:
+        sent = [batch(0, value=bytes(SMALLEST_JOURNAL_BYTES - 100))]
+        assert len(sent[0].payload) < store.journal.capacity
+        append(store, new_log(store), *sent)
+        assert store.journal.used == 0
+    with contextlib.closing(Store.open(tmp_path, options())) as store:
+        assert store.logs()[0].read(0, 1, 1) == sent
+
+
+def test_too_many_open_transactions_cost_one_append(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The row of a log with many more could not be read again."""
+    monkeypatch.setattr(transactions, "MAX_OPEN_TRANSACTIONS", 2)
+    log = new_log(store)
+    writes = [Append(log, 0, (batch(at, stamp=ProducerStamp(at, 0, 0), transactional=True),)) for at in range(3)]
+    assert errors(store, *writes) == [None, None, AppendFailedError]
+    assert (log.state.log_end_offset, len(log.open_transactions()), log.producer(2)) == (2, 2, None)

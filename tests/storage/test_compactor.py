@@ -7,30 +7,40 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import AsyncIterator, Iterator
-from functools import partial
+from dataclasses import replace
+from functools import partial, reduce
 from pathlib import Path
 
 import pytest
 
 from penstock.internal.v1 import compaction_pb2
 from penstock.node.partitions.cleanup.log_compactor import CompactionProcess, PlannedCompactionWrite
+from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.storage import (
     CheckpointHighWatermark,
     Committer,
+    Compact,
     DropLog,
     Flush,
     LogBatch,
+    MoveStart,
     StaleCompactionError,
     Store,
     Truncate,
+    compaction,
+    layout,
 )
-from penstock.storage.compaction import CompactionParameters, CompactionRun
+from penstock.storage.batch_records import contents_of
+from penstock.storage.changes import from_offset
+from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionStep
 from penstock.storage.compactor import task_of
 from penstock.storage.directory import READERS_FILE
 from penstock.storage.errors import DamagedStoreError, StorageError
 from penstock.storage.log import Log
 from tests import waiting
-from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
+from tests.storage.integrity import check_integrity
+from tests.storage.old_format import turn_old
+from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle, use_small_limits
 
 pytestmark = pytest.mark.long
 
@@ -277,3 +287,82 @@ def children(pid: int) -> list[int]:
 
 
 wait_until = partial(waiting.wait_until, timeout_s=20.0, every_s=0)
+
+
+async def test_it_compacts_batches_that_are_still_in_the_file_of_an_older_format(tmp_path: Path) -> None:
+    former = new_store(tmp_path)
+    filled(former)
+    with contextlib.closing(Store.open(turn_old(former), options())) as store:
+        (log,), planner = store.logs(), CompactionProcess(tmp_path)
+        try:
+            done(store, *(item.write for item in await planned(planner, log)))
+        finally:
+            await planner.close()
+        (last,) = log.read(119, 120, 1)
+        assert [(each.offset, each.record.value) for each in contents_of(last).survivors()] == [
+            (offset, b"v39") for offset in (117, 118, 119)
+        ]
+        assert log.state.record_count == 3
+
+
+def test_a_compaction_ends_when_its_log_is_cut_between_two_reads(store: Store) -> None:
+    """Else the keys of records that were cut would outdate those that stay."""
+    log = filled(store)
+    run = CompactionRun(log, TASK)
+    done(store, Truncate(log, 0, 60))
+    with pytest.raises(StaleCompactionError):
+        next(run.steps())
+
+
+def keyed(base: int, *keys: bytes, epoch: int = 0) -> LogBatch:
+    message = build([NewRecord(key, b"value", 1) for key in keys])
+    return LogBatch(base, base + len(keys) - 1, epoch, 1, header_of(message), message.SerializeToString())
+
+
+def one_step(store: Store, monkeypatch: pytest.MonkeyPatch) -> Compact:
+    """Return a step that merges six batches into three, of which the last has another leader epoch."""
+    monkeypatch.setattr(compaction, "MERGED_BATCHES", 2)
+    log = new_log(store)
+    append(store, log, *(keyed(2 * at, b"%d" % at, b"same", epoch=at // 4) for at in range(6)), epoch=1)
+    done(store, CheckpointHighWatermark(log, 12))
+    run = CompactionRun(log, TASK)
+    *steps, _ = run.steps()
+    monkeypatch.undo()
+    step = Compact(log, run.content, *reduce(CompactionStep.joined, steps))
+    assert [base for base, _ in step.rows] == [0, 4, 8]
+    return step
+
+
+@pytest.mark.parametrize("start", [2, 4, 6, 10])
+def test_the_rest_of_a_step_is_written_after_the_log_start_has_moved_into_it(
+    store: Store, monkeypatch: pytest.MonkeyPatch, start: int
+) -> None:
+    step = one_step(store, monkeypatch)
+    done(store, MoveStart(step.log, 1, start))
+    done(store, Compact.of(from_offset([step], start)))
+    offsets = [one.offset for each in step.log.read(start, 12, 2**20) for one in contents_of(each).survivors()]
+    assert offsets == [*range(start, 12, 2), 11]
+    check_integrity(store)
+
+
+def over_two_epochs(step: Compact) -> Compact:
+    key = layout.offset_key(step.content[0], 4)
+    merged = layout.unpack_batch(key, memoryview(step.rows[1][1]))._replace(last_offset=11)
+    return replace(step, rows=(step.rows[0], (4, layout.pack_batch(key, merged, 0, b"") + merged.payload)))
+
+
+WRONG_PLANS = {
+    "not in order": lambda step: Compact.of([step, step]),
+    "does not fit at offset 4": lambda step: replace(step, rows=step.rows[::2]),
+    "end at 8 instead of 12": lambda step: replace(step, rows=step.rows[:2]),
+    "several leader epochs": over_two_epochs,
+}
+
+
+@pytest.mark.parametrize("text", WRONG_PLANS)
+def test_a_wrong_plan_changes_nothing(store: Store, monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    step = one_step(store, monkeypatch)
+    before = step.log.read(0, 12, 2**20)
+    (outcome,) = commit(store, WRONG_PLANS[text](step))
+    assert (type(outcome.error), text in str(outcome.error)) == (StaleCompactionError, True)
+    assert step.log.read(0, 12, 2**20) == before

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import lmdb
 import pytest
 
 from penstock import _system
@@ -377,3 +378,21 @@ def test_an_unfinished_copy_goes_at_the_next_start(unfinished: Path) -> None:
 
 def test_an_unfinished_copy_goes_at_the_next_attempt(unfinished: Path) -> None:
     compact(unfinished, bare())
+
+
+def test_a_copy_with_intact_but_other_rows_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = with_inline_batch(tmp_path / "store")
+    expected = answers(path)
+
+    def lose_rows(file: Path, after: int) -> int:
+        commit = renumber(file, after)
+        with lmdb.open(str(file), subdir=False, lock=False, max_dbs=1, map_size=1 << 30) as copy:
+            inline = copy.open_db(b"inline")
+            with copy.begin(write=True) as txn:
+                txn.drop(inline, delete=False)
+        return commit
+
+    monkeypatch.setattr(copying, "renumber", lose_rows)
+    with pytest.raises(StorageError, match="it has different rows"):
+        compact(path, bare())
+    assert answers(path) == expected

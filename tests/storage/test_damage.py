@@ -24,21 +24,25 @@ from penstock.storage import (
     Flush,
     Log,
     LogBatch,
+    MoveStart,
     RecordStart,
     StorageError,
     Store,
     Truncate,
 )
 from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, LOCK_FILE, SEGMENTS
+from penstock.storage.integrity import check_state
 from penstock.storage.journal import ALIGN
 from penstock.storage.layout import (
     LOCAL,
+    offset_key,
     producer_key,
     read_producer_key,
     unpack_producer,
     unseal,
 )
 from penstock.storage.snapshots import LogSnapshotSource
+from penstock.storage.writes import MOVE_START, RECORD
 from tests.storage.damage_run import written
 from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle
@@ -398,3 +402,62 @@ def test_who_owns_the_store_is_told_of_damage_that_any_read_finds(tmp_path: Path
         READS[read](log)
     assert len(told) == 1  # a read that outlives the store is no damage
     assert not isinstance(late.value, DamagedStoreError)
+
+
+# ---- rows and groups that contradict each other
+
+
+def remove(store: Store, space: str, key: bytes) -> None:
+    with store.environment.lmdb.begin(write=True) as txn:
+        assert txn.delete(key, db=store.environment.db[space])
+
+
+def test_a_segment_whose_row_is_missing_is_damage_of_the_store(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log = stored_log(store)
+        remove(store, "segments", rows_of(store, "segments")[-1][0])
+        for look in (lambda: log.read(0, 1, 1), lambda: check_state(store)):
+            with pytest.raises(DamagedStoreError, match=r"the row of segment 2.*replace-store"):
+                look()
+    with contextlib.closing(Store.open(tmp_path, options())) as store:
+        with pytest.raises(DamagedStoreError, match=r"the row of segment 2.*is missing"):
+            done(store, MoveStart(store.logs()[0], 9, 2), Flush(store.logs()[0]))
+            Committer(store).sweep()
+
+
+def test_an_inline_block_that_the_index_lacks_is_not_skipped(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log = stored_log(store)
+        remove(store, "blocks", offset_key(log.local + 1, 2))
+        append(store, log, batch(4, epoch=3, value=b"v" * 70_000))
+        with pytest.raises(DamagedStoreError, match="is missing in the index"):
+            settle(store)
+
+
+@pytest.mark.parametrize("name", [b"cluster_id", b"store_id", b"salt", b"journal"])
+def test_a_store_that_lacks_a_row_of_its_own_is_refused(tmp_path: Path, name: bytes) -> None:
+    """Without the salt or the cursor, the journal would seem empty."""
+    with contextlib.closing(new_store(tmp_path)) as store:
+        append(store, new_log(store), batch(0))
+        remove(store, "store", name)
+    with pytest.raises(DamagedStoreError, match="identity is incomplete"):
+        Store.open(tmp_path, options())
+
+
+@pytest.mark.parametrize("kind", [MOVE_START, 99], ids=["of an older epoch", "of an unknown kind"])
+def test_a_group_that_cannot_be_replayed_is_not_skipped(tmp_path: Path, kind: int) -> None:
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log = new_log(store)
+        append(store, log, batch(0, epoch=1))
+        store.journal.append([RECORD.pack(kind, log.local, 0, 1)], RECORD.size)
+    with pytest.raises(DamagedStoreError, match=r"journal.*replace-store"):
+        Store.open(tmp_path, options())
+
+
+def test_a_cut_in_a_segment_that_is_missing_fails_alone(own: Path) -> None:
+    (own / FIRST).unlink()
+    with contextlib.closing(Store.open(own, options(ballast_bytes=0))) as store:
+        damaged, other = store.logs()
+        outcomes = commit(store, Truncate(damaged, 0, 0), Truncate(other, 0, 2))
+        assert [type(outcome.error) for outcome in outcomes] == [DamagedBlockError, type(None)]
+        assert (damaged.state.log_end_offset, other.state.log_end_offset) == (4, 2)

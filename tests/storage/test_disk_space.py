@@ -422,3 +422,15 @@ def test_full_file_system_with_a_reserve(small_disk: Path) -> None:
         settle(store)
         assert store.environment.free_bytes() >= 0.9 * 2 * MIB  # an eighth of the disk
         goes_on_and_resumes(store, log)
+
+
+def test_a_commit_that_is_larger_than_the_map_is_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(env, "MAP_BYTES", MIB)
+    sent = [batch(0, value=bytes(MIB + MIB // 4))]
+    with contextlib.closing(new_store(tmp_path / "store", map_bytes=0)) as store:
+        log = new_log(store)
+        append(store, log, *sent)
+        done(store, Flush(log))
+        assert not store.memtables
+    with contextlib.closing(Store.open(tmp_path / "store", options())) as store:
+        assert store.logs()[0].read(0, 1, 1) == sent

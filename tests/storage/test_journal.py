@@ -1,14 +1,17 @@
 """The ring of the journal, on a real file: wrapping, growth, and what a recovery takes and leaves."""
 
 import errno
+import fcntl
 import os
 import random
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
-from penstock.storage import DamagedStoreError
+from penstock import _system
+from penstock.storage import CommitFailedError, DamagedStoreError
 from penstock.storage.journal import ALIGN, GROWTH_BYTES, JournalCursor, WriteAheadJournal, size_of
 from penstock.storage.journal_file import BUFFER_BYTES, StoreJournalFile
 
@@ -186,3 +189,45 @@ def test_a_body_that_imitates_groups_is_not_replayed(ring: Ring, tmp_path: Path,
     for number in range(3, PAGES):
         ring.append(b"real")
         assert ring.recover() == dict.fromkeys(range(3, number + 1), b"real")
+
+
+def test_erasing_spares_a_group_that_is_needed(ring: Ring) -> None:
+    number = ring.append(b"needed")
+    ring.journal.erase()
+    assert ring.recover() == {number: b"needed"}
+
+
+def test_a_full_ring_overwrites_nothing(ring: Ring) -> None:
+    needed = {ring.append(b"body"): b"body" for _ in range(PAGES)}
+    with pytest.raises(OverflowError):
+        ring.journal.append([b"more"], 4)
+    assert ring.recover() == needed
+
+
+@pytest.mark.skipif(not _system.direct_flag(), reason="needs Linux")
+@pytest.mark.parametrize("call", ["open", "pwrite"])
+def test_it_goes_through_the_cache_where_direct_writes_are_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    """Some file systems refuse the flag, and a device with large blocks refuses the writes."""
+    real = getattr(os, call)
+
+    def refusing(file: int | Path, *arguments: int) -> int:
+        flags = arguments[0] if call == "open" else fcntl.fcntl(file, fcntl.F_GETFL)
+        if flags & _system.direct_flag():
+            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+        return real(file, *arguments)
+
+    monkeypatch.setattr(os, call, refusing)
+    ring = Ring(tmp_path / "journal", direct=True)
+    written = {ring.append(body): body for body in (b"first", b"second" * ALIGN)}
+    assert ring.recover() == written
+    ring.file.close()
+
+
+def test_a_disk_that_fails_to_extend_the_file_is_not_taken_for_full(
+    ring: Ring, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_system, "allocate", mock.Mock(side_effect=OSError(errno.EIO, os.strerror(errno.EIO))))
+    with pytest.raises(CommitFailedError):
+        ring.journal.reserve(1)

@@ -219,3 +219,15 @@ def test_rule_14_a_seed_has_the_fence_below_an_open_transaction(store: Store) ->
     assert copy.producer(7) == log.producer(7)
     done(store, Truncate(copy, 0, 2))
     assert check(copy.producer(7), written(2, 7, 0, 0).header) is SequenceRefusal.FENCED
+
+
+def test_the_end_of_a_transaction_is_not_taken_from_another_marker_of_the_same_time(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = new_log(store)
+    markers = [ended(2, 8, committed=False), ended(3, 7, committed=True)]
+    batches = [written(0, 7), written(1, 8), *markers]
+    append(store, log, *(each._replace(append_time_ms=1_000) for each in batches))
+    assert (log.transaction_end(7), log.transaction_end(8)) == ((0, True, 0), (0, False, 0))
+    monkeypatch.setattr("penstock.storage.log.SEARCHED_FOR_MARKERS", 3)
+    assert log.transaction_end(7) is None

@@ -12,7 +12,9 @@ from penstock.storage import Append, CommitFailedError, Committer, DropLog, Flus
 from penstock.storage.block_index import AT_LATEST_MS
 from tests.simulation.store.jobs import Jobs
 from tests.simulation.store.volume import Ended, Volume
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, key, new_log, new_store, options, settle, use_small_limits
+from tests.storage.test_transactions import ended, written
 
 pytestmark = pytest.mark.long
 
@@ -138,3 +140,66 @@ def test_a_checkpoint_does_not_change_which_batches_are_aborted(tmp_path):
             before = log.aborted([(7, 0)])
             settle(store)
             assert log.aborted([(7, 0)]) == before
+
+
+def begin_checkpoint(store):
+    """Let a checkpoint write its segments. The next `finish` commits it."""
+    committer, jobs = Committer(store), Jobs()
+    committer.use_threads(jobs)
+    store.checkpoints._begin(is_urgent=True)
+    assert jobs.unfinished
+    for job in jobs.unfinished:
+        job.finish()
+    committer.use_threads(None)
+
+
+def test_transactions_that_are_aborted_during_a_checkpoint_stay_aborted(tmp_path):
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log = new_log(store)
+        append(store, log, written(0, 7), ended(1, 7, committed=False), written(2, 7, 1), written(3, 8))
+        begin_checkpoint(store)
+        append(store, log, ended(4, 7, 1, committed=False), ended(5, 8, committed=True))
+        for step in (store.checkpoints.finish, lambda: settle(store)):
+            step()
+            assert log.read_decided(0, 6, 2**20)[1] == {0, 1, 2, 4}
+        check_integrity(store)
+
+
+def test_a_checkpoint_names_no_segment_that_was_deleted_while_it_appended_to_it(tmp_path, monkeypatch):
+    use_small_limits(monkeypatch)
+    sent = [batch(at, value=bytes(700)) for at in range(4)]
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log = new_log(store)
+        append(store, log, *sent[:2])
+        settle(store)
+        done(store, MoveStart(log, 0, 2), Flush(log))
+        append(store, log, *sent[2:])
+        begin_checkpoint(store)
+        Committer(store).sweep()  # deletes first, then commits the move
+        settle(store)
+    with contextlib.closing(Store.open(tmp_path, options())) as store:
+        assert store.log(key(1)).read(2, 4, 2**20) == sent[2:]
+
+
+def test_a_segment_that_is_deleted_while_it_is_rewritten_is_no_damage(tmp_path, monkeypatch):
+    use_small_limits(monkeypatch)
+    with contextlib.closing(new_store(tmp_path)) as store:
+        log, committer, jobs, files = new_log(store), Committer(store), Jobs(), store.environment.segments
+        append(store, log, *(batch(at) for at in range(20)))
+        settle(store)
+        store.environment.now_ms = lambda: 0
+        done(store, MoveStart(log, 0, 1))
+        settle(store)
+        store.environment.now_ms = lambda: AT_LATEST_MS
+        files.read = jobs.pausing(files.read)
+        committer.use_threads(jobs)
+        committer.sweep()
+        (rewriting,) = jobs.unfinished
+        rewriting.advance()
+        committer.use_threads(None)
+        done(store, MoveStart(log, 0, 20), Append(log, 0, (batch(20),)), Flush(log))
+        while files.lengths():
+            committer.sweep()
+        rewriting.finish()
+        settle(store)
+        assert (log.read(20, 21, 1), list(store.environment.early_damage)) == ([batch(20)], [])
