@@ -233,7 +233,10 @@ class LmdbPageReader:
         page = self._read(number * self.page_bytes, self.page_bytes)
         stored_number, flags, lower, upper = _PAGE.unpack_from(page)
         if not any(page):
-            raise ZeroedPageError(*self._bad(number).args)
+            bad = self._bad(number)
+            zeroed = ZeroedPageError(*bad.args)
+            zeroed.what = bad.what
+            raise zeroed
         if (stored_number, flags) != (number, kind) or lower % 2 or not _PAGE.size < lower <= upper <= len(page):
             raise self._bad(number)
         positions = memoryview(page)[_PAGE.size : lower].cast("H").tolist()
