@@ -7,6 +7,8 @@ import contextlib
 import errno
 import os
 import shutil
+import struct
+from array import array
 from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
@@ -19,6 +21,7 @@ from penstock import _system
 from penstock.storage import (
     CheckpointHighWatermark,
     Committer,
+    DamagedBlockError,
     DamagedStoreError,
     DropLog,
     Log,
@@ -29,10 +32,12 @@ from penstock.storage import (
     Store,
     Truncate,
     checkpoints,
+    directory,
     legacy,
 )
 from penstock.storage.checkpoints import LegacyMigrationScheduler
 from penstock.storage.errors import ForeignStoreError
+from penstock.storage.layout import offset_key
 from penstock.storage.legacy import BATCHES, LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.meta_pages import DamagedMetaPagesError, check_commit_number, note_commit, read_meta_page
@@ -359,3 +364,133 @@ def test_a_few_batches_do_not_keep_a_file_that_fills_the_store(old: Path, writte
         settle(store)
         assert content(store) == {key(3): written[key(3)]}
     assert not (old / LEGACY_FILE).exists()
+
+
+# ---- damage, and files that do not belong together
+
+
+def tree_page(file: Path, space: bytes) -> tuple[LmdbPageReader, int]:
+    """Return where the root of a key space is in the file."""
+    pages = LmdbPageReader(file)
+    return pages, pages.trees[space].root * pages.page_bytes
+
+
+def pointers(file: Path, page: int) -> list[int]:
+    """Return where the first three nodes of a page are in the file."""
+    return [page + at for at in struct.unpack_from("=3H", file.read_bytes(), page + 16)]
+
+
+@pytest.mark.parametrize("text", ["checksum", "not in order", "2 rows instead of 3"])
+def test_damaged_rows_of_logs_are_not_migrated(old: Path, text: str) -> None:
+    """Else a log would get a wrong state under a new checksum, or be missing."""
+    file = old / "data.mdb"
+    _, page = tree_page(file, b"partitions")
+    first, second, _ = (at - page for at in pointers(file, page))
+    position, content = {
+        "checksum": (first + 60, b"?"),
+        "not in order": (16, struct.pack("=2H", second, first)),
+        "2 rows instead of 3": (12, struct.pack("=H", 16 + 2 * 2)),
+    }[text]
+    with file.open("r+b") as data:
+        os.pwrite(data.fileno(), content, page + position)
+    before = file.read_bytes()
+    with pytest.raises(DamagedStoreError, match=text):
+        Store.open(old)
+    assert (file.read_bytes() == before, (old / LEGACY_FILE).exists()) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("space", "text"), [("producers", "lacks its key space"), ("aborted", "lacks its key space"), ("store", "identity")]
+)
+def test_an_old_store_that_lacks_a_part_is_not_migrated(old: Path, space: str, text: str) -> None:
+    with lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment:
+        database = environment.open_db(space.encode())
+        with environment.begin(write=True, db=database) as txn:
+            txn.delete(b"store_id") if space == "store" else txn.drop(database)
+    with pytest.raises(DamagedStoreError, match=text):
+        Store.open(old)
+
+
+def test_an_old_file_that_was_cut_short_is_not_migrated(old: Path) -> None:
+    os.truncate(old / "data.mdb", LmdbPageReader(old / "data.mdb").length - 1)
+    with pytest.raises(DamagedStoreError, match="cut short"):
+        Store.open(old)
+
+
+def test_an_old_file_that_is_put_back_is_not_migrated_again(old: Path, original: tuple[Path, Content]) -> None:
+    """Its second migration would give up all that was written since. A power loss may take the lock file's note."""
+    with opened(old) as store:
+        append(store, log_of(store, 1), batch(BATCHES_EACH))
+    for name in ("data.mdb", "penstock.lock"):
+        shutil.copy(original[0] / name, old / name)
+    with pytest.raises(DamagedStoreError, match="older than the files beside it"):
+        Store.open(old)
+
+
+def test_the_legacy_file_of_another_store_is_refused(old: Path, tmp_path: Path) -> None:
+    """It has intact batches under the same keys."""
+    with opened(old):
+        write_old(tmp_path / "other", BATCHES_EACH + 6)
+    shutil.copy(tmp_path / "other" / "data.mdb", old / LEGACY_FILE)
+    with pytest.raises(DamagedStoreError, match="not the file that was migrated"):
+        Store.open(old)
+
+
+def test_a_state_store_that_is_larger_than_expected_is_made_again(
+    old: Path, written: Content, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(directory, "_FIRST_MAP_BYTES", 4096)
+    monkeypatch.setattr(directory, "_STATE_GROWTH", 0)
+    with opened(old) as store:
+        assert content(store) == written
+
+
+@pytest.mark.usefixtures("stay")
+def test_a_batch_that_the_legacy_file_lacks_is_not_skipped(old: Path) -> None:
+    with lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment:
+        with environment.begin(write=True, db=environment.open_db(BATCHES)) as txn:
+            assert txn.delete(offset_key(2, 7))
+    with opened(old) as store, pytest.raises(DamagedBlockError) as raised:
+        content(store)
+    assert (raised.value.start, raised.value.end) == (7, 8)
+
+
+@pytest.mark.usefixtures("stay")
+@pytest.mark.parametrize("text", ["in use and", "not in order"])
+def test_a_damaged_list_of_free_pages_costs_no_batch(
+    old: Path, written: Content, text: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A page that is in use takes the place of one or two free ones."""
+    pages, data = LmdbPageReader(old / "data.mdb"), bytearray((old / "data.mdb").read_bytes())
+    listed = max(map(pages.value, pages._free_rows(pages._free.root, pages._free.height)), key=len)
+    numbers, used = array("Q", listed), pages.trees[BATCHES].root
+    if text == "not in order":
+        numbers[1 if used < numbers[2] else numbers[0]] = used
+    else:
+        numbers[1:] = array("Q", sorted([used, *numbers[2:]], reverse=True))
+        numbers[0] -= 1
+    at = data.index(listed)
+    data[at : at + len(listed)] = numbers.tobytes()
+    (old / "data.mdb").write_bytes(data)
+    with opened(old) as store:
+        settle(store)
+        assert content(store) == written
+    assert text in caplog.text
+
+
+@pytest.mark.usefixtures("stay")
+def test_a_damaged_pointer_makes_no_hole_of_a_leaf_that_is_needed(
+    old: Path, written: Content, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The first leaf of a log that is dropped seems to be one of another log."""
+    file = old / "data.mdb"
+    pages, page = tree_page(file, BATCHES)
+    keys, children = pages.branch(pages.trees[BATCHES].root)
+    needed = next(child for first, child in zip(keys, children, strict=True) if first > offset_key(4, 10))
+    with file.open("r+b") as data:
+        os.pwrite(data.fileno(), struct.pack("=I", needed), pointers(file, page)[0])
+    with opened(old) as store:
+        done(store, DropLog(key(1)))
+        settle(store)
+        assert content(store) == {key(2): written[key(2)], key(3): written[key(3)]}
+    assert "are not those that lead to it" in caplog.text

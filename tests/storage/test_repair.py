@@ -9,14 +9,29 @@ from pathlib import Path
 
 import pytest
 
+from penstock.node.partitions.repair.gaps import empty_batches
 from penstock.protocol.batch import ProducerStamp
-from penstock.storage import CheckpointHighWatermark, LogBatch, Truncate, blocks, changes, layout, transactions
+from penstock.storage import (
+    CheckpointHighWatermark,
+    EpochStart,
+    Flush,
+    LogBatch,
+    MoveStart,
+    Repair,
+    Truncate,
+    blocks,
+    changes,
+    layout,
+    transactions,
+)
 from penstock.storage.producers import ACCEPT, DuplicateBatch, SequenceRefusal, check
+from penstock.storage.repair import read_range
 from tests.mutation import Edit
 from tests.node.partitions.repair.replicas import History, Replica
 from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, settle, use_small_limits
 from tests.storage.test_compacted_transactions import compact
+from tests.storage.test_damage import put, rows_of
 from tests.storage.test_transactions import ended
 
 Make = Callable[..., Replica]
@@ -113,6 +128,56 @@ async def test_a_log_that_gave_records_up_is_cut_anywhere_and_filled_again(make:
     gone = {at for start, stop in lost for at in range(start, min(stop, end))}
     assert own.records() == {at: record for at, record in history.records.items() if at not in gone}
     assert own.log.open_transactions() == []
+    check_integrity(own.store)
+
+
+# ---- repairs of committed records
+
+
+def copy_into(own: Replica, source: Replica, start: int, end: int) -> None:
+    copied = tuple(read_range(source.log, start, end).batches)
+    done(own.store, Repair(own.log, read_range(own.log, 0, 0).content, copied, end, 0, 0))
+
+
+def test_aborted_records_stay_hidden_when_a_copy_lacks_their_marker(make: Make) -> None:
+    """An operator who gives records up by force may get such a copy, from a replica that has compacted further."""
+    batches = [*sent(1, transactional=True), ended(1, PRODUCER, committed=False)]
+    own = make(batches, committed=2, damaged=[1])
+    done(
+        own.store,
+        Repair(own.log, read_range(own.log, 0, 0).content, tuple(empty_batches([EpochStart(0, 0)], 1, 2)), 2, 0, 0),
+    )
+    assert own.records() == {}
+
+
+def test_the_size_of_a_log_is_exact_after_a_trimmed_block_was_repaired_from_a_compacted_one(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The index has no sums for a part of a block. Retention by size goes by the log's."""
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", 3)
+    batches = [batch(at, value=bytes(400)) for at in range(6)]
+    own, other = (make(batches, committed=6, damaged=[]) for _ in range(2))
+    for replica in (own, other):
+        done(replica.store, MoveStart(replica.log, 0, 1))
+    compact(other.store, other.log, 0, end_offset=3)
+    own.flip(own.blocks()[0], in_heads=True)
+    copy_into(own, other, 1, 3)
+    assert (own.log.state.size_bytes, own.log.state.record_count) == (other.log.state.size_bytes, 4)
+
+
+def test_deleting_keeps_a_damaged_block_in_the_state_store_for_its_repair(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", 2)
+    batches = [batch(at) for at in range(2)]
+    own, other = (make(batches, committed=2, damaged=[]) for _ in range(2))
+    done(own.store, MoveStart(own.log, 0, 1), Flush(own.log))
+    ((key, row),) = rows_of(own.store, "inline")
+    put(own.store, "inline", key, row[:-1] + b"?")
+    settle(own.store)
+    assert [(each.start, each.end) for each in own.damages()] == [(1, 2)]
+    copy_into(own, other, 1, 2)
+    assert own.batches() == batches[1:]
     check_integrity(own.store)
 
 

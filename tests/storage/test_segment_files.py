@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from penstock.storage import Committer, DamagedStoreError, StorageError, Store, Truncate
+from penstock.storage import Committer, DamagedStoreError, StorageError, Store, Truncate, segment_files
 from penstock.storage.blocks import INLINE, BlockIndexEntry, EncodedBlock
 from penstock.storage.errors import SegmentGoneError
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.segment_files import SegmentFiles
 from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, error_of, formatted, new_log, new_store, options, settle
+from tests.storage.test_damage import LAST_PAGE_AT
 from tests.systems.pages import PAGE
 
 LARGE = b"v" * 100_000
@@ -195,3 +196,38 @@ def test_a_start_without_enough_descriptors_is_no_damage(tmp_path: Path) -> None
             refusals.append(str(error))
     assert 0 < len(refusals) < 12
     assert [text for text in refusals if "damaged" in text or "Too many open files" not in text] == []
+
+
+@pytest.mark.parametrize("how", ["may not be written", "claims a huge size", "loses what is added"])
+def test_batches_go_elsewhere_if_their_segment_cannot_take_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    sent = [batch(at, value=LARGE) for at in range(2)]
+    with contextlib.closing(new_store(tmp_path, ballast_bytes=0)) as store:
+        log, segments = new_log(store), store.environment.segments
+        append(store, log, sent[0])
+        settle(store)
+        append(store, log, sent[1])
+        file, content, real_open = segments.file(2), bytearray(segments.file(2).read_bytes()), os.open
+
+        def denied(path: Path, *arguments: int) -> int:
+            if path == file:
+                raise PermissionError
+            return real_open(path, *arguments)
+
+        def as_before(_: object) -> int:
+            file.write_bytes(content)
+            return 0
+
+        with monkeypatch.context() as patch:
+            if how == "may not be written":
+                patch.setattr(os, "open", denied)
+            elif how == "claims a huge size":
+                content[LmdbPageReader(file).commit % 2 * PAGE + LAST_PAGE_AT + 2] ^= 1
+                file.write_bytes(content)
+            else:
+                patch.setattr(segment_files, "_needed", as_before)  # it is called after the commit
+            store.checkpoints.empty_journal()
+        assert [error.segment for error in store.environment.early_damage] == [2]
+        assert log.read(0, 2, 2**20) == sent
+        assert log.look(lambda snapshot: [each.segment for each in snapshot.batches.blocks(0, 2)]) == [2, INLINE]

@@ -231,3 +231,11 @@ def test_the_end_of_a_transaction_is_not_taken_from_another_marker_of_the_same_t
     assert (log.transaction_end(7), log.transaction_end(8)) == ((0, True, 0), (0, False, 0))
     monkeypatch.setattr("penstock.storage.log.SEARCHED_FOR_MARKERS", 3)
     assert log.transaction_end(7) is None
+
+
+def test_a_search_skips_an_aborted_batch_between_two_that_it_reads(store: Store) -> None:
+    """The first one has its late record below the log start."""
+    log = new_log(store)
+    append(store, log, batch(0, [2_000, 1]), written(2, 7), ended(3, 7, committed=False), batch(4, [2_000]))
+    done(store, MoveStart(log, 0, 1))
+    assert log.find_timestamp(1_000, 5, committed=True) == (4, 2_000)

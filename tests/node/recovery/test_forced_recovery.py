@@ -41,7 +41,7 @@ from penstock.raft.metadata.image import (
 from penstock.raft.metadata.records import config_record, encode_image
 from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.snapshot import SnapshotFrame
-from penstock.storage import Committer, LogBatch, PartitionKey, Store
+from penstock.storage import Committer, LogBatch, PartitionKey, Store, StoreOptions
 from penstock.storage.writes import Append, CreateLog, Flush
 from penstock.v1.backup_service_pb2 import BackupReport, TierLocationState
 from tests.node.test_main import Node
@@ -207,6 +207,16 @@ def test_an_interrupted_recovery_must_be_repeated_before_a_start(node: Node, own
     assert (repeated.exit_code, "MAY LACK RECORDS" in repeated.stdout) == (0, True)
     check_recovered(node)
     assert sorted(path.name for path in node.data.iterdir()) == ["raft", "store"]
+
+
+def test_a_recovery_that_a_full_store_refuses_must_be_repeated_before_a_start(node: Node) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(forced_recovery, "store_options", lambda _: StoreOptions(map_bytes=1))
+        refused = recover(node, *LOST, "--yes")
+    assert (refused.exit_code, "is full" in refused.stderr) == (1, True)
+    assert "was interrupted on this node" in node.refusal()
+    assert recover(node, *LOST, "--yes").exit_code == 0
+    check_recovered(node)
 
 
 def only_committed(journal: RaftJournal) -> MetadataImage:
