@@ -420,8 +420,8 @@ def test_a_segment_whose_row_is_missing_is_damage_of_the_store(tmp_path: Path) -
             with pytest.raises(DamagedStoreError, match=r"the row of segment 2.*replace-store"):
                 look()
     with contextlib.closing(Store.open(tmp_path, options())) as store:
+        done(store, MoveStart(store.logs()[0], 9, 2), Flush(store.logs()[0]))
         with pytest.raises(DamagedStoreError, match=r"the row of segment 2.*is missing"):
-            done(store, MoveStart(store.logs()[0], 9, 2), Flush(store.logs()[0]))
             Committer(store).sweep()
 
 

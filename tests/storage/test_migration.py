@@ -447,9 +447,11 @@ def test_a_state_store_that_is_larger_than_expected_is_made_again(
 
 @pytest.mark.usefixtures("stay")
 def test_a_batch_that_the_legacy_file_lacks_is_not_skipped(old: Path) -> None:
-    with lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment:
-        with environment.begin(write=True, db=environment.open_db(BATCHES)) as txn:
-            assert txn.delete(offset_key(2, 7))
+    with (
+        lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment,
+        environment.begin(write=True, db=environment.open_db(BATCHES)) as txn,
+    ):
+        assert txn.delete(offset_key(2, 7))
     with opened(old) as store, pytest.raises(DamagedBlockError) as raised:
         content(store)
     assert (raised.value.start, raised.value.end) == (7, 8)

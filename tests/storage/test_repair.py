@@ -150,6 +150,13 @@ def test_aborted_records_stay_hidden_when_a_copy_lacks_their_marker(make: Make) 
     assert own.records() == {}
 
 
+async def test_a_transactional_batch_is_not_split_to_fit_a_damaged_range(make: Make) -> None:
+    """Its parts would lose their producer, and count as committed."""
+    own = make([batch(at, value=bytes(400)) for at in range(2)], committed=0, damaged=[0])
+    other = make([batch(0, [1, 2], stamp=ProducerStamp(PRODUCER, 0, 0), transactional=True)], committed=0, damaged=[])
+    assert [failure.is_lost for failure in await own.repair([other])] == [True]
+
+
 def test_the_size_of_a_log_is_exact_after_a_trimmed_block_was_repaired_from_a_compacted_one(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
