@@ -257,7 +257,7 @@ class RangeCopier:
 
     def _set_repairing(self, tombstones_below: int) -> None:
         """On a leader, restart the followers that lack tombstones below this offset. 0: the write is over."""
-        self._partition.shell.run(lambda core: core.leader.set_repairing(tombstones_below) if core.leader else [])
+        self._partition.shell.run(lambda core: core.set_repairing(tombstones_below))
 
 
 def _within(batches: Sequence[CopiedBatch], start: int, end: int) -> list[CopiedBatch]:

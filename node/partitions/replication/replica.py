@@ -75,6 +75,8 @@ class ReplicaCore:
         self._act_again = False
         """Whether recording the leader epoch has failed, and the next tick must repeat the write."""
         self._early_opens: dict[int, tuple[ReplicaSessionKey, FollowerPosition]] = {}
+        self._repairing_below = 0
+        """See `set_repairing`. The write may be queued behind that of the leader epoch, and outlast ENTERING."""
 
     # ---- roles
 
@@ -115,6 +117,7 @@ class ReplicaCore:
     def _lead(self, view: LeaderAndIsr, now_ms: int) -> Outputs:
         self.role = ReplicaRole.LEADING
         self.leader = self.leader_type(self.node_id, view, self.log, self._lag_max_ms, now_ms)
+        self.leader.set_repairing(self._repairing_below)  # it has no session to end yet
         return [BecomeLeader(view.leader_epoch), *self.leader.advance_watermark(), *self._review_early_opens()]
 
     def _follow(self, view: LeaderAndIsr) -> Outputs:
@@ -298,6 +301,14 @@ class ReplicaCore:
         """The removal is durable, or has failed."""
         if self.leader is not None:
             self.leader.end_removal()
+
+    def set_repairing(self, tombstones_below: int) -> Outputs:
+        """Note that a repair's batches lack tombstones below this offset, or with 0 that its write is over (rule 74).
+
+        That holds for a leadership that begins meanwhile, too.
+        """
+        self._repairing_below = tombstones_below
+        return self.leader.set_repairing(tombstones_below) if self.leader is not None else []
 
     @property
     def passed_offset(self) -> int:

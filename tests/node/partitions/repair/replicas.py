@@ -14,12 +14,14 @@ from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.node.partitions.repair.copier import NoCopyError, RangeCopier
 from penstock.node.partitions.repair.gaps import GapFiller
 from penstock.node.partitions.repair.service import RepairService
+from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.markers import marker
 from penstock.storage import CheckpointHighWatermark, DamagedBlockError, LogBatch, StorageError, Store, Write
 from penstock.storage.batch_records import contents_of
 from penstock.storage.blocks import FIRST_SEGMENT, BlockIndexEntry
 from penstock.storage.repair import read_range
+from tests.node.partitions.replication.test_rules import LAG_MS, bounds
 from tests.storage.support import append, as_kafka, commit, done, new_log, new_store, options, settle
 from tests.storage.test_compacted_transactions import compact
 
@@ -120,13 +122,13 @@ class Replica:
 
         return call
 
-    def copier(self, others: Iterable["Replica"]) -> RangeCopier:
+    def copier(self, others: Iterable["Replica"], core: ReplicaCore | None = None) -> RangeCopier:
+        """Without `core`, the replica has no role."""
+        core = core or ReplicaCore(1, bounds(), 0, LAG_MS)
         channels = {node: lambda each=each: None if each.is_down else each for node, each in enumerate(others, 2)}
-        follower = SimpleNamespace(
-            compaction=CompactionBounds(),
-            shell=SimpleNamespace(node_id=1, run=lambda step: step(SimpleNamespace(leader=None))),
-        )
-        return RangeCopier(follower, self.log, channels, self.writes, 1)
+        shell = SimpleNamespace(node_id=1, run=lambda step: step(core))
+        partition = SimpleNamespace(compaction=CompactionBounds(), shell=shell)
+        return RangeCopier(partition, self.log, channels, self.writes, 1)
 
     # ---- damage
 

@@ -14,6 +14,7 @@ from penstock.node.partitions.repair import copier
 from penstock.node.partitions.repair.copier import NoCopyError
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
+from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.storage import (
     Append,
     Committer,
@@ -38,6 +39,8 @@ from penstock.storage.repair import ranges_in, read_range
 from penstock.storage.segment_files import DENIED
 from tests.mutation import Edit
 from tests.node.partitions.repair.replicas import History, Replica, table
+from tests.node.partitions.replication.test_rules import EPOCH, LAG_MS, A, B, C, bounds, over, session, view_of
+from tests.node.partitions.replication.test_rules import at as position_at
 from tests.storage.integrity import check_integrity
 from tests.storage.old_format import turn_old
 from tests.storage.support import append, batch, commit, done, error_of, new_log, settle, use_small_limits
@@ -343,6 +346,33 @@ async def test_a_log_that_has_compacted_less_takes_over_what_comes_before_only_o
         await copying.repair(damage)
     assert table(own.records()) == table(history.records)
     assert copying.copied_bytes < 3 * other.log.state.size_bytes
+
+
+@pytest.mark.parametrize("leads_first", [True, False])
+async def test_rule_74_no_follower_goes_on_while_a_repair_that_takes_tombstones_away_is_written(
+    make: Make, leads_first: bool
+) -> None:
+    """C is being filled, and has the first record. The leadership may begin between the write and its commit."""
+    history = History(random.Random(3), 60, transactions=False)
+    own, other = make(history.batches), make(history.batches)
+    for now_ms in (0, 1_000):
+        other.compact(now_ms)
+    own.flip(own.blocks()[-3], in_heads=True)
+    log = bounds(own.log.state.log_end_offset, starts=tuple(epoch[:2] for epoch in own.log.epochs()))
+    core, answers, submit = ReplicaCore(A, log, 0, LAG_MS), [], own.writes.commit
+    core.on_view(view_of((A, B)), 10, 0)
+
+    async def opens_before_the_commit(write: Repair) -> None:
+        if write.tombstones_below and not answers:
+            core.on_acted(EPOCH, log, 0)
+            answers.extend(core.on_open(C, session(C), position_at(1, history.batches[0].leader_epoch)))
+        await submit(write)
+
+    if leads_first:
+        core.on_acted(EPOCH, log, 0)
+    own.writes.commit = opens_before_the_commit
+    await own.copier([other], core).repair(own.damages()[0])
+    assert answers == [over(C)]
 
 
 async def test_a_copy_is_outdated_only_if_no_waiting_makes_any_usable(make: Make) -> None:
