@@ -6,6 +6,7 @@ log's *stage* says how far. Batches that could bring a deleted key back are not 
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
+import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -262,7 +263,9 @@ class RangeCopier:
 
 def _within(batches: Sequence[CopiedBatch], start: int, end: int) -> list[CopiedBatch]:
     """Return the batches, cut to [start, end): compaction merges them differently in each log."""
-    try:
-        return [each._replace(batch=part_of(each.batch, start, end)) for each in batches]
-    except ValueError:  # a batch cannot be cut there, so it is from a diverged log of another leader
-        return []
+    parts = []
+    # A batch that cannot be cut there is from a diverged log of another leader. Those before it may still agree.
+    with contextlib.suppress(ValueError):
+        for each in batches:
+            parts.append(each._replace(batch=part_of(each.batch, start, end)))  # noqa: PERF401  they outlast the error
+    return parts

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import grpc
 import lmdb
 
 from penstock.node.partitions.awaited_writes import AwaitedWrites
@@ -117,10 +118,14 @@ class Replica:
         """The replica is its own channel."""
 
         async def call(request: Any, **_: Any) -> Any:
-            response = await self.service.ReadRange(type(request).FromString(request_serializer(request)), None)
+            response = await self.service.ReadRange(type(request).FromString(request_serializer(request)), self)
             return response_deserializer(response.SerializeToString())
 
         return call
+
+    async def abort(self, code: grpc.StatusCode, details: str) -> None:
+        """It is also the context of its calls."""
+        raise grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
 
     def copier(self, others: Iterable["Replica"], core: ReplicaCore | None = None) -> RangeCopier:
         """Without `core`, the replica has no role."""
@@ -138,11 +143,12 @@ class Replica:
         found = self.log.look(lambda snapshot: list(snapshot.batches.blocks(start, EVERYTHING)))
         return [block for block in found if block.segment >= FIRST_SEGMENT]
 
-    def flip(self, block: BlockIndexEntry, *, in_heads: bool, at: float = 0.5) -> None:
+    def flip(self, block: BlockIndexEntry, *, in_heads: bool, at: float | LogBatch = 0.5) -> None:
+        """`at`: a share of the row's length, or the batch in whose payload the bit is."""
         file, key = self.store.environment.segments.file(block.segment), (2 * block.number + (not in_heads)).to_bytes(4)
         with lmdb.open(str(file), subdir=False, lock=False, sync=False) as segment, segment.begin(write=True) as txn:
             row = bytearray(txn.get(key))
-            row[int(at * len(row))] ^= 1
+            row[row.index(at.payload) if isinstance(at, LogBatch) else int(at * len(row))] ^= 1
             txn.put(key, bytes(row))
 
     def damages(self) -> list[DamagedBlockError]:

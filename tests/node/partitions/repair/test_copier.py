@@ -10,11 +10,13 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.partitions.repair import copier
+from penstock.node.partitions.repair import copier, service
 from penstock.node.partitions.repair.copier import NoCopyError
+from penstock.node.partitions.repair.gaps import GapFiller
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
 from penstock.node.partitions.replication.replica import ReplicaCore
+from penstock.protocol.batch import ProducerStamp
 from penstock.storage import (
     Append,
     Committer,
@@ -25,6 +27,7 @@ from penstock.storage import (
     MoveStart,
     Repair,
     StaleCompactionError,
+    StorageError,
     StoreFullError,
     Truncate,
     compaction,
@@ -186,6 +189,54 @@ async def test_the_batches_of_another_leader_are_not_taken(make: Make) -> None:
     assert isinstance(error_of(own.store, write), StaleCompactionError)
     assert isinstance(error_of(own.store, Truncate(own.log, 2, 6)), DamagedBlockError)
     assert own.log.state.log_end_offset == 12
+
+
+async def test_a_former_leader_gives_what_it_has_before_the_transaction_in_which_its_log_diverges(make: Make) -> None:
+    common = [batch(at, value=bytes(300)) for at in range(3)]
+    own = make([*common, batch(3, epoch=1)])
+    other = make([*common, batch(3, [1_000] * 5, stamp=ProducerStamp(1, 0, 0), transactional=True)])
+    (block,) = own.blocks()
+    own.flip(block, in_heads=True)
+    assert await own.give_up([other]) == [(3, 4)]
+    assert own.batches()[:3] == common
+
+
+async def test_batches_that_can_be_read_again_are_not_given_up(make: Make, history: History) -> None:
+    """The operator has put the file back since the damage was found."""
+    own = make(history.batches)
+    block = own.blocks()[2]
+    own.flip(block, in_heads=True)
+    (damage,) = own.damages()
+    own.flip(block, in_heads=True)
+    own.reopen()
+    assert await own.copier([]).give_up(damage, GapFiller(own.log, has_transactions=True), force=True) == []
+    assert_whole(own, history)
+
+
+@pytest.mark.parametrize("fault", ["a bit flips on the way", "its store fails"])
+async def test_a_replica_whose_answer_is_of_no_use_may_still_have_the_records(
+    make: Make, history: History, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, faulty, whole = (make(history.batches) for _ in range(3))
+    own.flip(own.blocks()[2], in_heads=True)
+
+    def read(log, start, end):
+        found = read_range(log, start, end)
+        if log is not faulty.log:
+            return found
+        if fault == "its store fails":
+            raise StorageError("Input/output error")
+        payload = bytearray(found.batches[0].batch.payload)
+        payload[len(payload) // 2] ^= 1
+        found.batches[0] = found.batches[0]._replace(batch=found.batches[0].batch._replace(payload=bytes(payload)))
+        return found
+
+    monkeypatch.setattr(service, "read_range", read)
+    assert [failure.is_lost for failure in await own.repair([faulty])] == [False]
+    with pytest.raises(NoCopyError):
+        await own.give_up([faulty])
+    assert await own.repair([faulty, whole]) == []
+    assert_whole(own, history)
 
 
 async def test_damage_costs_one_write_also_beside_an_append_that_finds_the_disk_full(make: Make) -> None:
@@ -373,6 +424,32 @@ async def test_rule_74_no_follower_goes_on_while_a_repair_that_takes_tombstones_
     own.writes.commit = opens_before_the_commit
     await own.copier([other], core).repair(own.damages()[0])
     assert answers == [over(C)]
+
+
+async def test_a_log_takes_nothing_over_beyond_an_earlier_damage(make: Make) -> None:
+    history = History(random.Random(3), 60, transactions=False)
+    own, other = make(history.batches), make(history.batches)
+    for now_ms in (0, 1_000):
+        other.compact(now_ms)
+    for block in (own.blocks()[2], own.blocks()[-3]):
+        own.flip(block, in_heads=True)
+    with pytest.raises(StorageError, match="is to be repaired first"):
+        await own.copier([other]).repair(own.damages()[1])
+    assert await own.repair([other]) == []
+    assert table(own.records()) == table(history.records)
+
+
+async def test_force_takes_a_copy_that_is_compacted_less_rather_than_none(make: Make) -> None:
+    history = History(random.Random(3), 60, transactions=False)
+    own, other = make(history.batches), make(history.batches)
+    for now_ms in (0, 1_000):
+        own.compact(now_ms)
+    kept = own.records()
+    own.flip(own.blocks()[0], in_heads=True)
+    with pytest.raises(NoCopyError, match="has values that were deleted here"):
+        await own.give_up([other])
+    assert await own.give_up([other], force=True) == []
+    assert kept.items() <= own.records().items()
 
 
 async def test_a_copy_is_outdated_only_if_no_waiting_makes_any_usable(make: Make) -> None:
