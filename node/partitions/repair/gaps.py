@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 
+from penstock.node.partitions.repair.sources import EVERYTHING
 from penstock.protocol.batch import NO_TIMESTAMP, NOT_STAMPED, BatchHeader, header_of
 from penstock.protocol.markers import marker
 from penstock.storage import DamagedBlockError, EpochStart, Log, LogBatch
@@ -94,15 +95,21 @@ class GapFiller:
         return markers
 
     def _ended(self, opened: Iterable[Transaction], later: Iterable[Header]) -> list[Transaction]:
-        """Return those of the transactions that are over, although no later batch or marker belongs to them."""
+        """Return those of the transactions that are over, although no later batch or marker belongs to them.
+
+        They are in the order in which their producers go on. A gap may be too small for all their markers, and each
+        must come before its producer's next batch.
+        """
         unknown = set(opened) - {transaction[:2] for transaction in self._log.open_transactions()}
-        waited_for = {producer_id for producer_id, _ in unknown}
-        for _, header in later if unknown else ():
+        waited_for, goes_on_at = {producer_id for producer_id, _ in unknown}, dict[int, int]()
+        for base, header in later if unknown else ():
             unknown.discard((header.producer_id, header.producer_epoch))
-            waited_for.discard(header.producer_id)
+            if header.producer_id in waited_for:
+                waited_for.remove(header.producer_id)
+                goes_on_at[header.producer_id] = base
             if not waited_for:
                 break
-        return sorted(unknown)
+        return sorted(unknown, key=lambda transaction: (goes_on_at.get(transaction[0], EVERYTHING), transaction))
 
     def _headers(self, start: int, end: int) -> Iterator[Header]:
         """Yield the headers of the log's batches in a range. Those that are damaged are left out."""

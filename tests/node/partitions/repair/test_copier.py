@@ -16,7 +16,8 @@ from penstock.node.partitions.repair.gaps import GapFiller
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
 from penstock.node.partitions.replication.replica import ReplicaCore
-from penstock.protocol.batch import ProducerStamp
+from penstock.protocol.batch import ProducerStamp, header_of
+from penstock.protocol.markers import marker
 from penstock.storage import (
     Append,
     Committer,
@@ -24,6 +25,7 @@ from penstock.storage import (
     DamagedBlockError,
     DamagedStoreError,
     Flush,
+    LogBatch,
     MoveStart,
     Repair,
     StaleCompactionError,
@@ -343,6 +345,30 @@ async def test_what_is_given_up_leaves_no_transaction_open_in_a_replica_that_is_
     for replica in (own, make(own.batches())):
         assert (replica.records(), replica.log.open_transactions()) == (left, [])
         check_integrity(replica.store)
+
+
+@pytest.mark.parametrize("is_first_committed", [True, False])
+async def test_a_lost_marker_is_put_before_the_next_transaction_of_its_producer(
+    make: Make, is_first_committed: bool
+) -> None:
+    """The markers at 2 and 4 are lost. Either offset would do for producer 1, but producer 2 goes on between them."""
+
+    def data(at: int, producer: int, epoch: int) -> LogBatch:
+        return batch(at, value=bytes(200), stamp=ProducerStamp(producer, epoch, 0), transactional=True)
+
+    def end(at: int, producer: int, epoch: int, *, committed: bool) -> LogBatch:
+        message = marker(producer, epoch, committed=committed, now_ms=at)
+        return LogBatch(at, at, 0, 0, header_of(message), message.SerializeToString())
+
+    batches = [data(0, 1, 0), data(1, 2, 0), end(2, 2, 0, committed=True), data(3, 2, 1)]
+    batches += [end(4, 1, 0, committed=is_first_committed), end(5, 2, 1, committed=False)]
+    own, other = make(batches), make(batches)
+    own.flip(own.blocks()[0], in_heads=True)
+    for lost in batches[2::2]:
+        other.flip(other.blocks()[0], in_heads=False, at=lost)
+    assert await own.give_up([other]) == [(2, 3), (4, 5)]
+    for replica in (own, make(own.batches())):
+        assert (sorted(replica.records()), replica.log.open_transactions()) == ([0, 1][not is_first_committed :], [])
 
 
 # ---- compacted logs
