@@ -327,7 +327,8 @@ class Partition:
                 return batches
             return visible(batches, aborted if is_committed(request.isolation) else frozenset())
         except OffsetBelowStartError:  # the records were removed during the read
-            if self.is_leader and self.tier is not None and self.tier.log_start(end) <= request.offset:
+            self._check_leading(None)  # rule 88: the next leader may still have them, in the tier
+            if self.tier is not None and self.tier.log_start(end) <= request.offset:
                 return await self.tier.read(request, request.offset + 1)
             raise self._below_start(request.offset) from None
         except LogDroppedError:
