@@ -137,6 +137,7 @@ class ProducerStateManager:
         if epoch < max(self._fences.get(producer_id, 0), self.epoch_of(producer_id) or 0):
             return False
         if epoch:
+            self._fences.pop(producer_id, None)  # so that it becomes the newest
             self._fences[producer_id] = epoch
             if len(self._fences) > PRODUCERS_IN_MEMORY:
                 del self._fences[next(iter(self._fences))]

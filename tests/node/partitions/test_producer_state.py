@@ -9,9 +9,9 @@ import pytest
 
 from penstock.node.partitions import producer_state
 from penstock.node.partitions.producer_state import ProducerStateManager
-from penstock.protocol.batch import request_stamp
+from penstock.protocol.batch import ProducerStamp, request_stamp
 from penstock.storage import LogBatch, TransactionEnd
-from penstock.storage.producers import ACCEPT, DuplicateBatch, ProducerState, advance
+from penstock.storage.producers import ACCEPT, DuplicateBatch, ProducerState, SequenceRefusal, advance
 from tests.storage.support import batch
 
 KEPT = 2
@@ -131,3 +131,11 @@ def test_duplicates_alone_do_not_fill_the_memory(leader: Leader) -> None:
     for offset in range(20):
         assert leader.producers.check(request(offset).header) == DuplicateBatch(offset, offset)
     assert len(leader.producers._states) <= KEPT + 1
+
+
+def test_rule_25_the_fence_that_is_forgotten_is_the_one_that_was_used_longest_ago(leader: Leader) -> None:
+    for producer_id, epoch in ((1, 1), (2, 1), (1, 2), (3, 1)):
+        assert leader.producers.fence(producer_id, epoch)
+    assert not leader.producers.fence(1, 1)
+    assert leader.producers.check(batch(0, stamp=ProducerStamp(1, 1, 0)).header) is SequenceRefusal.FENCED
+    assert len(leader.producers._fences) == KEPT
