@@ -18,7 +18,7 @@ from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.prefix_quotas import PrefixQuotaInfo
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Write, compaction
+from penstock.storage import CheckpointHighWatermark, Compact, LogBatch, MoveStart, Store, Truncate, Write, compaction
 from penstock.storage.batch_records import contents_of
 from penstock.storage.compaction import ENTRY_BYTES, CompactionParameters, CompactionRun, CompactionSummary
 from penstock.storage.log import Log
@@ -72,6 +72,7 @@ class Bench:
         self.runs = 0
         self.is_reserve_low = False
         self.when_planned: Callable[[], None] = lambda: None
+        self.before_compact: Callable[[], object] = lambda: None
         self.replica = Replica(log)
         self.others: list[Replica] = []
         self.closed = asyncio.Event()
@@ -91,6 +92,8 @@ class Bench:
         )
 
     def _submit(self, write: Write) -> None:
+        if isinstance(write, Compact):
+            self.before_compact()
         self.compactor.on_outcomes(commit(self._store, write))
 
     async def close(self) -> None:
@@ -149,15 +152,9 @@ async def test_a_deleted_key_stays_deleted_if_the_start_moves_during_a_compactio
     done(store, CheckpointHighWatermark(log, len(written)))
     bench = Bench(store, log, replace(CONFIG, delete_retention_ms=0), grows=False)
     bench.replica.passed_offset = 100
-
-    def moving_the_start(write: Write) -> None:
-        if isinstance(write, Compact):
-            done(store, MoveStart(log, 0, 1))
-        bench._submit(write)
-
-    bench.compactor._submit = moving_the_start
+    bench.before_compact = lambda: done(store, MoveStart(log, 0, 1))
     await bench.compactor.compact_due()
-    assert log.state.cleaned_offset == len(written)
+    assert (log.state.log_start_offset, log.state.cleaned_offset) == (1, len(written))
     for at in range(5, 8):
         append(store, log, record(at, b"z", b"more"))
         done(store, CheckpointHighWatermark(log, at + 1))
@@ -180,19 +177,30 @@ async def test_a_compaction_is_finished_although_the_start_moves_before_each_wri
     done(store, CheckpointHighWatermark(log, count))
     bench, moves = Bench(store, log, CONFIG, grows=False), [3 * by, 2 * by, by]
 
-    def moving_the_start(write: Write) -> None:
-        if isinstance(write, Compact) and moves:
+    def moving_the_start() -> None:
+        if moves:
             done(store, MoveStart(log, 0, min(moves.pop(), count - 8)))
-        bench._submit(write)
 
-    bench.compactor._submit = moving_the_start
+    bench.before_compact = moving_the_start
     await bench.compactor.compact_due()
     start, latest = log.state.log_start_offset, {key: at for at, (key, _) in enumerate(written)}
     left = [one for each in log.read(start, count, 1 << 20) for one in contents_of(each).survivors()]
     assert (bench.runs, log.state.cleaned_offset, log.state.record_count) == (1, count, len(left))
+    assert start >= by
     assert [(one.offset, one.key, one.is_tombstone) for one in left] == [
         (at, key, value is None) for at, (key, value) in enumerate(written) if at >= start and latest[key] == at
     ]
+
+
+async def test_a_compaction_whose_log_was_cut_meanwhile_removes_nothing(store: Store) -> None:
+    """After an unclean election, the record that has superseded the first one is gone."""
+    log = new_log(store)
+    append(store, log, record(0, b"k", b"1"), record(1, b"x", b"1"), record(2, b"k", b"2"))
+    done(store, CheckpointHighWatermark(log, 3))
+    bench = Bench(store, log, CONFIG, grows=False)
+    bench.before_compact = lambda: done(store, Truncate(log, 1, 2))
+    await bench.compactor.compact_due()
+    assert (log.read(0, 3, 1 << 20), log.state.cleaned_offset) == ([record(0, b"k", b"1"), record(1, b"x", b"1")], 0)
 
 
 def test_a_write_of_several_steps_tells_its_replica_of_all(store: Store) -> None:
