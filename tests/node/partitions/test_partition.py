@@ -5,7 +5,7 @@ import pytest
 from penstock.node.partitions import PartitionReadRequest
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.node.partitions.replica import COMMITTED
+from tests.node.partitions.replica import COMMITTED, Replica, reason, request
 from tests.node.partitions.tier.world import World
 
 
@@ -63,3 +63,19 @@ async def test_a_trim_whose_leadership_ends_while_the_tier_is_changed_has_an_unk
     with pytest.raises(PenstockError) as refusal:
         await world.partition.trim(1, None, 60)
     assert (refusal.value.reason, world.partition.tier.pointer.start_offset) == (Reason.OUTCOME_UNKNOWN, 1)
+
+
+async def test_a_trim_above_the_high_watermark_deletes_nothing():
+    replica = Replica()
+    replica.send(request())
+    replica.replicate()
+    replica.send(request())
+    with pytest.raises(PenstockError) as refusal:
+        await replica.partition.trim(2, None, 0)
+    assert (refusal.value.reason, replica.partition.announced_start) == (Reason.OFFSET_ABOVE_END, 0)
+
+
+def test_rule_3_a_replaced_leader_appends_nothing_for_a_client_that_knows_a_later_epoch():
+    replica = Replica()
+    assert reason(replica.send(request(leader_epoch=2))) is Reason.NOT_LEADER
+    assert replica.partition.log_end_offset == 0

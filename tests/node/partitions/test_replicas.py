@@ -237,6 +237,19 @@ async def test_rule_28_a_failed_deletion_is_not_repeated_for_a_partition_that_ha
     assert len(node.store.logs()) == PARTITIONS
 
 
+@pytest.mark.parametrize(("leader_epoch", "is_kept"), [(2, True), (3, False)])
+async def test_rule_28_metadata_that_is_older_than_a_log_does_not_delete_it(
+    node: Node, leader_epoch: int, *, is_kept: bool
+) -> None:
+    """The metadata was restored from a time before the partition came to this node."""
+    node.change(leader_epoch=3, partition_epoch=3)
+    await node.rest()
+    node.replicas = node._new()
+    node.change(replicas=(2,), isr=(2,), leader=2, leader_epoch=leader_epoch)
+    await node.rest()
+    assert len(node.store.logs()) == len(node.replicas.strays()) == PARTITIONS * is_kept
+
+
 @pytest.mark.parametrize(
     ("name", "text", "substitute", "is_back_first"),
     [
@@ -261,6 +274,28 @@ async def test_rule_26_no_replica_is_created_while_the_metadata_lacks_the_regist
     node.replicas.apply(replace(node.image, nodes={1: replace(node.image.nodes[1], node_epoch=2)}), 2)
     await node.rest()
     assert len(list(node.replicas.partitions())) == PARTITIONS
+
+
+def test_rule_26_a_node_leads_only_when_it_has_recorded_the_epoch_and_tries_that_again() -> None:
+    node = Node()
+    node.change(leader_epoch=1, partition_epoch=1)
+    node.replicas.tick(0)  # they are idle while they wait
+    node.refuse()
+    assert node.led() == 0
+    node.tick()
+    assert node.led() == PARTITIONS
+    assert {log.state.acted_epoch for log in node.store.logs()} == {1}
+
+
+def test_a_log_that_could_not_be_created_is_created_when_there_is_room() -> None:
+    node = Node()
+    topic = node.image.topics[TOPIC]
+    more = replace(topic, partitions=(*topic.partitions, replace(topic.partitions[0], partition=PARTITIONS)))
+    node.replicas.apply(replace(node.image, topics={TOPIC: more}), 1)
+    node.refuse()
+    assert node.led() == PARTITIONS
+    node.tick()
+    assert node.led() == PARTITIONS + 1
 
 
 async def test_the_replicas_of_internal_topics_are_there_when_coordinators_look_for_them(node: Node) -> None:

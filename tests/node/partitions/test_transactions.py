@@ -9,7 +9,7 @@ from penstock.node.partitions.transactions import ASK_AGAIN_MS, ASK_NAMED_MS
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.storage import LogBatch
+from penstock.storage import LogBatch, TransactionEnd
 from penstock.v1 import common_pb2
 from tests.node.partitions.replica import COMMITTED, TIMEOUT_MS, UNCOMMITTED, Replica, reason, request
 
@@ -338,6 +338,26 @@ async def test_aborted_batches_are_empty_for_committed_reads_whether_remembered_
     assert shown(await heir.read()) == gaps + rest
     everything = await heir.read(UNCOMMITTED)
     assert [batch.base_offset for batch in everything if not batch.header.record_count] == [3, 7, 11, 15]
+
+
+async def test_an_aborted_batch_stays_hidden_when_its_producer_is_no_longer_remembered(replica: Replica) -> None:
+    replica.partition.participant.aborts._limit = 1
+    for transaction in (FIRST, TransactionKey(8, 0)):
+        replica.send(batch_of(transaction))
+        replica.end(transaction, committed=False)
+        replica.replicate()
+    assert shown(await replica.read()) == [(0, 3, 0)]
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_new_leader_knows_how_the_last_transaction_ended(replica: Replica, committed: bool) -> None:
+    """The next sequence of a client of Kafka depends on it."""
+    for sequence in range(2):
+        replica.send(batch_of(FIRST, sequence))
+    replica.end(FIRST, committed)
+    replica.replicate()
+    heir = Replica(replica.disk.copy(), 2, mark=3)
+    assert heir.partition.last_end(FIRST.producer_id) == TransactionEnd(FIRST.producer_epoch, committed, 1)
 
 
 async def test_lookups_skip_what_the_reader_does_not_get(replica: Replica) -> None:
