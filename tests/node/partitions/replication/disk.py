@@ -95,7 +95,7 @@ def known_epochs(entries: Iterable[Entry], first_offset: int) -> list[tuple[int,
 
 
 class Write(NamedTuple):
-    """Queued at a disk. `kind` is append, truncate, reset, start, compact, act or mark."""
+    """Queued at a disk. `kind` is append, truncate, reset, start, compact, repair, act or mark."""
 
     kind: str
     leader_epoch: int
@@ -104,7 +104,9 @@ class Write(NamedTuple):
     as_leader: bool = False
     tombstones_below: int = 0
     content: int = 0
-    """Of a compaction: what the disk's `content` was when it began."""
+    """Of a compaction or a repair: what the disk's `content` was when it began."""
+    was_below: int = 0
+    """Of a repair: what the disk's `tombstones_below` was then."""
 
 
 class Disk:
@@ -118,7 +120,7 @@ class Disk:
         self.log_start_offset = 0
         self.tombstones_below = 0
         self.content = 0
-        """Changes when committed records are dropped and the log begins anew."""
+        """Changes when committed records are dropped or repaired, and when the log begins anew."""
         self.acted_epoch = -1
         self.high_watermark = 0
         self.start_ids: list[bytes] = []
@@ -182,6 +184,8 @@ class Disk:
             return True
         if write.kind == "compact":
             return self._compact(write)
+        if write.kind == "repair":
+            return self._repair(write)
         if self._is_fenced(write):
             return False
         if write.kind == "append":
@@ -224,3 +228,13 @@ class Disk:
         self.entries[write.at : end] = write.entries
         self.tombstones_below = max(self.tombstones_below, write.tombstones_below)
         return True
+
+    def _repair(self, write: Write) -> bool:
+        end = write.at + len(write.entries)
+        if write.was_below != self.tombstones_below or write.at < self.log_start_offset:
+            return False
+        if (self.begin_of(write.at), self.begin_of(min(end, len(self.entries)))) != (write.at, end):
+            return False
+        is_done = self._compact(write)
+        self.content += is_done
+        return is_done

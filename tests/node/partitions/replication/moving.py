@@ -1,7 +1,7 @@
 """Worlds whose log start moves and whose logs are compacted, among everything else that happens in a replication world.
 
 Half of them are *busy*: start and compaction never rest, and one replica with a slow link loses its disk again and
-again, so that it is always being filled.
+again, so that it is always being filled. From FIRST_DAMAGED on, half of either kind also have damaged logs.
 """
 
 from penstock.raft.metadata.image import NO_LEADER
@@ -13,6 +13,8 @@ ENDS = (flag("settle", idle=True), Step("settle"))
 """How every run ends: all replicas become equal though nobody writes; then there is progress."""
 NEAR = 4
 """So far does a log start move, or a compaction in one step; or three times as far."""
+FIRST_DAMAGED = 1_000
+"""Mutants are searched for in the seeds below."""
 
 
 def new_limits(seed: int) -> Limits:
@@ -24,8 +26,18 @@ def is_busy(seed: int) -> bool:
     return seed % 2 == 1
 
 
+def is_damaged(seed: int) -> bool:
+    return seed >= FIRST_DAMAGED and seed % 16 >= 8
+
+
 class MovingChance(Chance):
     """What removes records, among everything else."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.is_damaged = is_damaged(seed)
+        self.is_rarely_repaired = self.is_damaged and seed % 16 >= 12
+        """Then no leader compacts, and one is repaired only while a replica is being filled."""
 
     def _fail(self, world: World) -> Step | None:
         node = self.node()
@@ -45,7 +57,28 @@ class MovingChance(Chance):
             (self._two("read"), 0.5),
             (self._two("merge"), 0.5),
             (self._fail, self.rng.choice((0.0, 0.1, 0.5))),
+            *(self.damages() if self.is_damaged else ()),
         ]
+
+    def damages(self) -> list[tuple[Draw, float]]:
+        return [
+            (self._repair, self.rng.choice((0.3, 1.0, 3.0))),
+            (self._one("reseed"), self.rng.choice((0.0, 0.05, 0.3))),
+            (self._one("disconnect"), self.rng.choice((0.0, 0.05, 0.3))),
+        ]
+
+    def _repair(self, world: World) -> Step | None:
+        """Mostly from the log start on, as when a log takes over those of one that is compacted further."""
+        node, source = self.rng.sample(NODES, 2)
+        disk = world.nodes[node].disk
+        ends = [len(other.disk.entries) for other in world.nodes.values()]
+        is_due = 0 < min(ends) < world.nodes[source].disk.tombstones_below  # a replica is being filled
+        if self.is_rarely_repaired and not is_due:
+            return None
+        start = disk.log_start_offset + self.rng.choice((0, 0, self.rng.randrange(3 * NEAR)))
+        if start >= disk.high_watermark:
+            return None
+        return Step("repair", (node, source, start, self.rng.randint(start + 1, disk.high_watermark)))
 
     def _trim(self, world: World) -> Step | None:
         """Some records at the start, or nearly all."""
@@ -60,6 +93,8 @@ class MovingChance(Chance):
     def _compact(self, world: World) -> Step | None:
         """Mostly where tombstones can go."""
         node = self.node()
+        if self.is_rarely_repaired and node == world.info.leader:
+            return None
         core = world.nodes[node].core
         is_due = core is not None and core.passed_offset >= core.log.tombstones_below + NEAR
         return Step("compact", (node,)) if is_due or self.rng.random() < 0.1 else None
@@ -134,6 +169,8 @@ class BusyChance(MovingChance):
             return Step(self.rng.choice(("flush", "outcomes", "open")), (self.late,))
         plans = [other.compaction for other in world.nodes.values() if other.compaction is not None]
         is_due = any(plan.passed_offset > 0 for plan in plans) or self.rng.random() < 0.05
+        if self.is_rarely_repaired:
+            is_due = len({other.disk.tombstones_below for other in world.nodes.values() if other is not node}) > 1
         return Step("crash", (self.late,)) if is_due and self.late in world.info.isr else None
 
 

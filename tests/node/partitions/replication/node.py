@@ -60,6 +60,7 @@ class Node:
         self.received: tuple[Entry, ...] = ()
         self.seed: Seed | None = None
         self.compaction: Compaction | None = None
+        self.is_repairing = False
         self.proposal: IsrProposal | None = None
         self.resigned = -1
 
@@ -194,6 +195,13 @@ class Node:
             self.up().on_compacted(write.tombstones_below)
         self.up().end_removal()
 
+    def _on_repaired(self, write: Write, *, succeeded: bool) -> None:
+        self.is_repairing = False
+        if succeeded:
+            self.memory[write.at : write.at + len(write.entries)] = write.entries
+            self.up().on_compacted(write.tombstones_below)
+        self.run(self.up().set_repairing(0))
+
     # ---- outcomes
 
     def take_outcomes(self) -> None:
@@ -222,6 +230,8 @@ class Node:
                 self.run(self.up().on_start_moved(self.disk.log_start_offset, self.disk.first_offset))
             elif write.kind == "compact":
                 self._on_rewritten(write, succeeded=ok)
+            elif write.kind == "repair":
+                self._on_repaired(write, succeeded=ok)
         self._settle(done, failed, end)
 
     def _settle(self, done: int, failed: int, end: int) -> None:

@@ -1,4 +1,4 @@
-"""What removes records in the replication world: a log start that moves, and compaction. Steps, as those of `World`.
+"""What removes records in the replication world: a log start that moves, compaction and repair. Steps, as in `World`.
 
 A compaction is planned from what it has read when it began, and written in steps while everything else goes on, as
 node/partitions/cleanup/log_compactor.py does. Every tombstone counts as old enough.
@@ -7,7 +7,8 @@ node/partitions/cleanup/log_compactor.py does. Every tombstone counts as old eno
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from tests.node.partitions.replication.disk import Entry, Write
+from penstock.node.partitions.repair.sources import EVERYTHING, CompactionStage, RepairedLog
+from tests.node.partitions.replication.disk import Entry, Write, are_same
 
 if TYPE_CHECKING:
     from tests.node.partitions.replication.world import World
@@ -102,4 +103,29 @@ def rewrite(world: "World", node_id: int, end: int) -> bool:
         return True
     plan.is_writing = True
     node.disk.queue.append(write)
+    return True
+
+
+def repair(world: "World", node_id: int, source_id: int, start: int, end: int) -> bool:
+    """A node replaces committed batches with those of another, which may be compacted more or less (rule 74).
+
+    It does so in any role, as RangeCopier does. That the batches could not be read before is not modelled.
+    """
+    node, source = world.nodes[node_id], world.nodes[source_id].disk
+    disk, entries = node.disk, source.entries[start:end]
+    if node.core is None or node.is_repairing or not source.first_offset <= start < end <= disk.high_watermark:
+        return False
+    if len(entries) < end - start or not are_same(entries, disk.entries[start:end]):
+        return False
+    below, stage = disk.tombstones_below, CompactionStage(0, source.tombstones_below)
+    log = RepairedLog(CompactionStage(0, below), EVERYTHING if start <= disk.first_offset else below)
+    if log.mismatch(stage, start, end) is not None:
+        return False
+    after = log.after(stage, start, end).stage.tombstones_below
+    node.is_repairing = True
+    node.run(node.core.set_repairing(after if after > below else 0))
+    batches = (entries[0]._replace(is_joined=False), *entries[1:])
+    node.disk.queue.append(
+        Write("repair", 0, start, batches, tombstones_below=after, content=disk.content, was_below=below)
+    )
     return True

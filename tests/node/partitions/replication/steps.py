@@ -12,6 +12,7 @@ A step is a verb, the nodes by letter, then what the verb asks for:
     repeat N p0 s1, ask N                            a producer sends a record again; a reader asks for the end
     flush N [fail=0], outcomes N                     the disk commits what is queued (that write fails); the node hears
     open N, push N M                                 a follower opens a stream; a leader sends what it has
+    disconnect N                                     follower N notices that its stream has broken
     read N M                                         a leader reads from its store what it will send to M next
     deliver N M [kind] [back=1]                      the oldest message arrives, of M's stream or N's, or of one before
     lose N M [back=1]                                it is lost, its stream being dead
@@ -19,6 +20,8 @@ A step is a verb, the nodes by letter, then what the verb asks for:
     unreachable N M                                  leader N finds M's address refusing connections
     trim N 3, confirm N                              leader N moves the log start to 3; it answers that this is done
     compact N, rewrite N 4                           a compaction of N's log begins; its next step, up to 4, is queued
+    repair N M 0 4                                   M's batches of [0, 4) are queued to replace N's
+    reseed N                                         follower N cannot cut its damaged log, and asks to be copied anew
     wait, tick N                                     half a second passes; N's timer goes off
     exchange N M ...                                 these nodes do all they can among themselves
     committed 2                                      not an action: so many records are committed by now
@@ -61,6 +64,7 @@ SHAPES = {
     "apply": "N", "resend": "N", "learn": "N", "produce": "NP", "submit": "NPS", "repeat": "NPS", "ask": "N",
     "flush": "N", "outcomes": "N", "open": "N", "push": "NN", "deliver": "NN", "lose": "NN", "unreachable": "NN",
     "read": "NN", "merge": "NN", "trim": "N#", "confirm": "N", "compact": "N", "rewrite": "N#",
+    "repair": "NN##", "reseed": "N", "disconnect": "N",
     "wait": "", "tick": "N", "exchange": "", "committed": "#", "settle": "",
 }  # fmt: skip
 """What the arguments are: node, producer, sequence, number. Beyond them: nodes."""
@@ -128,6 +132,6 @@ def _settle(world: World, *among: int, idle: bool = False) -> bool:
 
 
 VERBS: dict[str, Callable[..., bool]] = {
-    "committed": _committed, "settle": _settle,
+    "committed": _committed, "settle": _settle, "repair": removal.repair,
     "trim": removal.trim, "confirm": removal.confirm, "compact": removal.compact, "rewrite": removal.rewrite,
 }  # fmt: skip

@@ -1,11 +1,18 @@
 """Random schedules with a log start that moves and compactions; and the disk that both change."""
 
+from collections import Counter
+
 import pytest
 
+from penstock.node.partitions.replication.leader import LeaderCore
+from penstock.node.partitions.replication.replica import ReplicaCore
+from tests.mutation import Edit
 from tests.node.partitions.replication.disk import Disk, Entry, Write
-from tests.node.partitions.replication.moving import run
+from tests.node.partitions.replication.moving import FIRST_DAMAGED, is_damaged, run
 from tests.node.partitions.replication.removal import Compaction
-from tests.node.partitions.replication.world import World
+from tests.node.partitions.replication.steps import do, parse
+from tests.node.partitions.replication.world import LAG_MS, TICK_MS, World
+from tests.violation import Violation
 
 pytestmark = pytest.mark.long
 
@@ -24,6 +31,65 @@ def test_invariants_hold_while_records_are_removed(first: int) -> None:
         cleaned += any(disk.tombstones_below for disk in disks)
     assert moved > CHUNK // 4
     assert cleaned > CHUNK // 10
+
+
+# ---- damaged logs
+
+
+def test_invariants_hold_while_logs_are_repaired_and_copied_anew() -> None:
+    verbs = Counter()
+    for seed in filter(is_damaged, range(FIRST_DAMAGED, FIRST_DAMAGED + 2 * CHUNK)):
+        world = World()
+        run(world, seed)
+        verbs.update({step.verb for step in world.trace})
+    assert min(verbs["repair"], verbs["reseed"], verbs["disconnect"]) > CHUNK // 5
+
+
+def play(world: World, steps: str) -> World:
+    for text in steps.split(";"):
+        assert do(world, parse(text.strip())[0]), text
+    return world
+
+
+REPAIRS = {
+    "the follower has begun": "outcomes A; deliver C A; repair A B 0 4",
+    "the leadership has not begun": "repair A B 0 4; outcomes A; deliver C A",
+}
+
+
+@pytest.mark.parametrize("when", REPAIRS)
+def test_rule_74_a_replica_that_is_filled_during_a_repair_gets_no_deleted_key(when: str) -> None:
+    """B has removed two values and their tombstones, and A takes that over. C has lost its disk."""
+    world = play(World(), "exchange A B C" + "; produce A p0" * 4 + "; exchange A B C; tick A; tick B; exchange A B C")
+    play(world, "compact B; rewrite B 4; flush B; outcomes B; crash C; wipe C; start C; register C")
+    play(world, f"elect A; learn A; flush A; learn C; flush C; outcomes C; open C; {REPAIRS[when]}")
+    world.push(1, 3)  # the values, if C still has a session
+    play(world, "flush A; outcomes A; settle idle")
+    assert all(entry.is_empty for entry in world.nodes[3].disk.entries)
+
+
+@pytest.mark.parametrize(
+    ("when", "edit"),
+    [
+        ("the follower has begun", Edit(LeaderCore, "set_repairing", "each.acked < tombstones_below", "False")),
+        ("the leadership has not begun", Edit(ReplicaCore, "_lead", "(self._repairing_below)", "(0)")),
+    ],
+)
+def test_rule_74_a_follower_that_goes_on_brings_the_key_back(when: str, edit: Edit) -> None:
+    with edit.apply(), pytest.raises(Violation, match="I14"):
+        test_rule_74_a_replica_that_is_filled_during_a_repair_gets_no_deleted_key(when)
+
+
+def test_rule_76_a_member_of_the_elr_stays_eligible_while_the_other_is_copied_anew() -> None:
+    """Neither has the leader's last record, so neither may join in the usual way. Then the leader loses its disk."""
+    world = play(World(), "exchange A B C; produce A p0; exchange A B C; produce A p0; flush A; outcomes A; tick A")
+    play(world, "wait; " * (LAG_MS // TICK_MS) + "tick A; apply A; elect A")
+    play(world, "; ".join(f"learn {node}; flush {node}; outcomes {node}" for node in "ABC"))
+    assert (world.info.isr, world.info.elr) == ((1,), (2, 3))
+    play(world, "open B; deliver B A; reseed C; open C; deliver C A; apply A")
+    assert world.info.isr == (1, 2)
+    play(world, "crash A; wipe A; fence A; settle")
+    assert world.committed[0] == Entry(1, 0, 0)
 
 
 # ---- the disk

@@ -192,6 +192,7 @@ class World:
         node.outcomes.clear()
         node.slots.clear()
         node.session = node.compaction = None
+        node.is_repairing = False
         return True
 
     def wipe(self, node_id: int) -> bool:
@@ -427,6 +428,22 @@ class World:
         node.connect()
         return True
 
+    def disconnect(self, node_id: int) -> bool:
+        """A follower notices that its stream has broken."""
+        node = self.nodes[node_id]
+        if node.core is None or node.session is None:
+            return False
+        self.reopen(node, node.core)
+        return True
+
+    def reseed(self, node_id: int) -> bool:
+        """A follower asks from now on to be copied anew, as one does whose damage keeps it from a cut (rule 76)."""
+        core = self.nodes[node_id].core
+        if core is None or core.follower is None or core.follower.wants_seed or core.follower.is_replicating:
+            return False
+        core.follower.wants_seed = True
+        return True
+
     def push(self, node_id: int, follower: int) -> bool:
         """As the source does: batches, then the high watermark if it is news."""
         node = self.nodes[node_id]
@@ -511,7 +528,7 @@ class World:
 
     def _deliver_down(self, node: Node, core: ReplicaCore, message: Message) -> None:
         session, body = message.session, message.body
-        if core.follower is None:
+        if core.follower is None and message.kind in {"append", "progress"}:
             return
         if message.kind == "append":
             base, entries = body
