@@ -24,6 +24,7 @@ from penstock.storage import (
     Compact,
     DamagedBlockError,
     DamagedStoreError,
+    DropLog,
     Flush,
     LogBatch,
     MoveStart,
@@ -239,6 +240,13 @@ async def test_a_replica_whose_answer_is_of_no_use_may_still_have_the_records(
         await own.give_up([faulty])
     assert await own.repair([faulty, whole]) == []
     assert_whole(own, history)
+
+
+async def test_rule_75_a_leader_without_the_log_has_not_read_it(make: Make, history: History) -> None:
+    own, leader = make(history.batches), make(history.batches)
+    assert await own.copier([leader]).is_whole(2, 0, 10)
+    done(leader.store, DropLog(leader.log.key))
+    assert not await own.copier([leader]).is_whole(2, 0, 10)
 
 
 async def test_damage_costs_one_write_also_beside_an_append_that_finds_the_disk_full(make: Make) -> None:

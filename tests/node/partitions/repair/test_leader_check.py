@@ -3,8 +3,10 @@
 from functools import partial
 from types import SimpleNamespace
 
+import grpc
 import pytest
 
+from penstock.client.local.ports import free_ports
 from penstock.node.partitions.repair import copier, leader_check
 from penstock.node.partitions.repair.copier import RangeCopier
 from penstock.node.partitions.repair.leader_check import LeaderChecks
@@ -64,3 +66,15 @@ async def test_rule_75_a_leader_reads_its_log_again_after_each_damage_and_once_a
 
     await poll_until(is_whole)
     assert leader.asked == asked
+
+
+@pytest.mark.parametrize("is_follower", [True, False])
+async def test_rule_75_a_check_that_cannot_ask_the_leader_lets_no_log_go(is_follower):
+    """The channel was closed because the leader has another address, or the role has ended before the check began."""
+    follower = SimpleNamespace(leader=LEADER) if is_follower else None
+    core = SimpleNamespace(follower=follower, log=SimpleNamespace(log_end_offset=END))
+    partition = SimpleNamespace(shell=SimpleNamespace(core=core, log=SimpleNamespace(key=KEY)))
+    channel = grpc.aio.insecure_channel(f"127.0.0.1:{free_ports(1)[0]}")
+    await channel.close()
+    checks = LeaderChecks(None, lambda replica, log, node: RangeCopier(replica, log, {node: lambda: channel}, None, 1))
+    assert await checks._check(partition, 0) is False
