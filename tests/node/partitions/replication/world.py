@@ -93,6 +93,8 @@ class World:
         self.used = Limits(**dict.fromkeys(vars(self.limits), 0))
         self.wiped: set[int] = set()
         """Nodes whose disk is lost, or went back, and who have not registered since."""
+        self.reseeded: set[int] = set()
+        """Nodes that have asked to be copied anew. They may leave ISR and ELR at any time, as if they had no disk."""
         self.backup: tuple[int, Disk] | None = None
         self.client = PartitionCursor(TOPIC, TopicPartition("t", 0), 0)
         self.trace: list[Any] = []
@@ -226,7 +228,7 @@ class World:
         return True
 
     def _may_lose(self, node_id: int) -> bool:
-        return not self.wiped and {*self.info.isr, *self.info.elr} != {node_id}
+        return not self.wiped and bool({*self.info.isr, *self.info.elr} - {node_id} - self.reseeded)
 
     def _spend(self, what: str) -> bool:
         used = getattr(self.used, what)
@@ -442,6 +444,7 @@ class World:
         if core is None or core.follower is None or core.follower.wants_seed or core.follower.is_replicating:
             return False
         core.follower.wants_seed = True
+        self.reseeded.add(node_id)
         return True
 
     def push(self, node_id: int, follower: int) -> bool:
