@@ -7,7 +7,8 @@ Groups are of two kinds. `membership` manages those with server-side assignment,
 metadata and talk on a Join stream. `client_assigned` manages Kafka's classic groups, whose members are in this log.
 
 Invariant, besides those of `internal_log.coordinator`: when a group is deleted, its committed offsets are deleted
-before a new group of that name can see them. Rule numbers refer to docs/internals/replication-rules.md.
+before a new group of that name can see them. A group that has client-assigned members by then is created again, and
+keeps its offsets. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio
@@ -406,11 +407,11 @@ class GroupCoordinator(BaseCoordinator):
             self._housekeeping.delete_topics(removed)
         deleted = {group_id for group_id in self._deleting if group_id not in new.groups}
         self._deleting -= deleted
-        self._housekeeping.delete_groups(deleted)
+        self._housekeeping.delete_groups({one for one in deleted if not self.client_assigned.has_members(one)})
         self.mirrors.on_image(old, new)
         self.membership.on_image(old, new)
         for group_id in self._dependencies.differences.of(old.groups, new.groups).deleted:
-            if self.client_assigned.has_members(group_id):  # they joined while the deletion was on its way
+            if self.client_assigned.has_members(group_id):  # they joined before this node saw the deletion
                 self.membership.create_group(group_id)
             else:
                 self.client_assigned.forget(group_id)

@@ -361,11 +361,14 @@ class ConsumerGroupCore:
     def on_client_assigned_join(self) -> Outputs:
         """A member with client-side assignment joins. Raises GROUP_NOT_EMPTY if the group has members of another kind.
 
-        This ends a deletion of the group, unless it is on its way to the controller.
+        This ends a deletion of the group. Raises COORDINATOR_LOADING while one is on its way to the controller: the
+        metadata does not show such a member, so the controller would delete the group under it.
         """
         if not self._client_assigned_members():
             self.check_unused()
-        if self._is_deleting and not self._change.is_under_way:
+        if self._is_deleting:
+            if self._change.is_under_way:
+                raise PenstockError(Reason.COORDINATOR_LOADING, f"group {self.group_id!r} is being deleted; try again")
             self._is_deleting = False
             self.failure = PenstockError(Reason.GROUP_NOT_EMPTY, f"a member has joined group {self.group_id!r}")
         return []

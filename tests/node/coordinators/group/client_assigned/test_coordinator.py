@@ -25,7 +25,8 @@ from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.consumer_service_pb2 import EarliestOffset, FoundOffset
-from tests.node.coordinators.group.test_local_coordinators import PARTITION, TOPIC, Node, image_of, leading
+from tests.node.coordinators.group.test_local_coordinators import PARTITION, TOPIC, WALL_MS, Node, image_of, leading
+from tests.waiting import until
 
 REQUEST = ClassicJoinRequest("m", "", "app", "host", 60_000, 60_000, "connect", (AssignmentProtocol("p", b"here"),))
 
@@ -135,24 +136,46 @@ def joining(coordinator: GroupCoordinator) -> "asyncio.Task[object]":
     return asyncio.create_task(coordinator.client_assigned.join("g", REQUEST))
 
 
-async def test_a_member_that_joins_a_group_on_its_way_out_gets_the_group_again(node: Node) -> None:
+async def test_nobody_joins_a_group_on_its_way_out(node: Node) -> None:
+    """If the controller is slow, the member could commit offsets, which would then be deleted with the group."""
     coordinator = await leading(node, image_of())
-    deleting = asyncio.create_task(coordinator.delete("g", validate_only=False))
-    for _ in range(5):
-        await asyncio.sleep(0)
-    assert [change.delete for change in node.proposed] == [True]
-    answer = joining(coordinator)
-    await asyncio.sleep(0)
+    node.now_ms = WALL_MS + 5_000  # the group expires
+    node.coordinators.tick(0)
+    await until(lambda: node.proposed)
+    with pytest.raises(PenstockError) as caught:
+        joining(coordinator)
+    assert caught.value.reason is Reason.COORDINATOR_LOADING
     node.show(image_of(groups=()))
-    await deleting
-    core = coordinator.client_assigned.find("g")
-    assert core is not None
-    coordinator.client_assigned.tick(core._open_ms)
-    assert isinstance(await answer, JoinGroupResult)
     node.answering.set()
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert [change.delete for change in node.proposed] == [True, False]
+    creating = asyncio.create_task(coordinator.membership.ensure_group("g"))
+    await until(lambda: [change.delete for change in node.proposed] == [True, False])
+    node.show(image_of())
+    await creating
+    coordinator.membership.act("g", lambda core, _: core.on_client_assigned_join())
+
+
+async def test_a_deletion_that_shows_late_takes_nothing_from_a_member_that_has_joined_since(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The controller has deleted the group, but this node's metadata is behind for longer than the caller waits."""
+    monkeypatch.setattr("penstock.node.coordinators.group.membership.shell.CALL_TIMEOUT_S", 0.0)
+    coordinator = await leading(node, image_of())
+    node.answering.set()
+    with pytest.raises(PenstockError) as caught:
+        await coordinator.delete("g", validate_only=False)
+    assert caught.value.reason is Reason.OUTCOME_UNKNOWN
+    await until(lambda: node.proposed)
+    coordinator.membership.act("g", lambda core, _: core.on_client_assigned_join())
+    await member(coordinator)
+    (result,) = (await coordinator.commit_outside_stream(commit("m"))).results
+    assert not result.HasField("error")
+    node.show(image_of(groups=()))
+    await until(lambda: [change.delete for change in node.proposed] == [True, False])
+    node.show(image_of(epoch=8))
+    node.lead(epoch=8)
+    later = await node.serves()
+    assert {partition: one.offset for partition, one in later.offsets("g").items()} == {PARTITION: 9}
+    assert later.client_assigned.heartbeat("g", "m", 1) is ClassicMemberStatus.OK
 
 
 async def test_a_member_that_joins_in_time_keeps_the_group(node: Node) -> None:
