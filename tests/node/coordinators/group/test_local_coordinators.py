@@ -64,6 +64,7 @@ from penstock.storage import LogBatch, PartitionKey
 from penstock.v1 import common_pb2
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.consumer_service_pb2 import EarliestOffset, OffsetQuery
+from tests.waiting import until
 
 OFFSETS, TOPIC = bytes(15) + b"o", bytes(15) + b"t"
 KEY = PartitionKey(OFFSETS, 0)
@@ -321,6 +322,21 @@ async def test_rule_12_nothing_is_answered_before_the_end_that_stood_at_the_elec
     assert {p: one.offset for p, one in coordinator.offsets("g").items()} == {PARTITION: 4}
 
 
+@pytest.mark.parametrize("cause", ["deposed", "short log"])
+async def test_rule_17_a_coordinator_that_cannot_read_to_the_end_serves_nobody(node: Node, cause: str) -> None:
+    node.partition.holds(*(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(offset)) for offset in range(2)))
+    node.show(image_of())
+    node.lead()
+    if cause == "deposed":
+        node.partition.is_leader = False
+    else:
+        node.partition.batches.pop()
+    (coordinator,) = node.coordinators.all()
+    await until(lambda: not coordinator._tasks)
+    assert node.refusal().reason is Reason.COORDINATOR_LOADING
+    assert node.partition.faults == []
+
+
 async def test_what_one_coordinator_committed_the_next_one_knows(node: Node) -> None:
     coordinator = await leading(node, image_of())
     request = pb.CommitOffsetsRequest(group_id="g", offsets=[pb.OffsetCommit(topic_id=TOPIC, offset=9)])
@@ -472,6 +488,57 @@ async def test_a_group_whose_time_is_over_is_deleted(node: Node) -> None:
     for _ in range(10):
         await asyncio.sleep(0)
     assert [(change.group_id, change.delete) for change in node.proposed] == [("g", True)]
+
+
+def committing(offset: int, group_id: str = "g") -> pb.CommitOffsetsRequest:
+    return pb.CommitOffsetsRequest(group_id=group_id, offsets=[pb.OffsetCommit(topic_id=TOPIC, offset=offset)])
+
+
+async def test_a_group_that_commits_while_others_expire_before_it_stays(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.node.coordinators.group.coordinator.EXPIRING_GROUPS", 1)
+    coordinator = await leading(node, image_of(groups=("a", "g", "z")))
+    node.now_ms = WALL_MS + 5_000
+    node.coordinators.tick(0)
+    await until(lambda: node.proposed)
+    (result,) = (await coordinator.commit_outside_stream(committing(9))).results
+    assert not result.HasField("error")
+    node.show(image_of(groups=("g", "z")))
+    node.answering.set()
+    await until(lambda: len(node.proposed) > 1)
+    assert [change.group_id for change in node.proposed] == ["a", "z"]
+
+
+async def test_a_deletion_that_its_caller_has_given_up_on_still_takes_the_offsets(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next group of this name would skip records."""
+    monkeypatch.setattr("penstock.node.coordinators.group.membership.shell.CALL_TIMEOUT_S", 0.0)
+    coordinator = await leading(node, image_of())
+    await coordinator.commit_outside_stream(committing(9))
+    with pytest.raises(PenstockError) as caught:
+        await coordinator.delete("g", validate_only=False)
+    assert caught.value.reason is Reason.OUTCOME_UNKNOWN
+    node.show(image_of(groups=()))
+    node.show(image_of())
+    assert coordinator.offsets("g") == {}
+    assert coordinator.groups_in(TOPIC) == []
+
+
+async def test_a_deletion_of_offsets_that_is_written_late_takes_no_later_commit(node: Node) -> None:
+    coordinator = await leading(node, image_of())
+    await coordinator.commit_outside_stream(committing(9))
+    node.partition.refuses = PenstockError(Reason.NOT_ENOUGH_REPLICAS, "for a moment")
+    with pytest.raises(PenstockError) as caught:
+        await coordinator.delete_offsets("g", {PARTITION}, 0.0)
+    assert caught.value.reason is Reason.OUTCOME_UNKNOWN
+    node.partition.refuses = None
+    answer = coordinator.commit(committing(12), "")
+    node.coordinators.tick(0)
+    (result,) = await answer
+    assert not result.HasField("error")
+    assert [record.commit and record.commit.offset for record in node.partition.written()] == [9, None, 12]
 
 
 async def test_a_node_that_stops_coordinates_no_more_whatever_it_is_told(node: Node) -> None:

@@ -256,6 +256,33 @@ async def test_a_transaction_whose_topic_is_deleted_ends() -> None:
     assert await ending == TransactionKey(first.producer_id, 1)
 
 
+async def test_a_commit_waits_until_this_node_knows_the_topics_that_it_names() -> None:
+    """Otherwise a new topic would count as deleted, and its part of the transaction be aborted."""
+    node = Node()
+    node.coordinator.close(PenstockError(Reason.NOT_COORDINATOR, "moved"))
+    known, arrives = replace(node.image, version=2), False
+    node.image = replace(known, version=1, topics={TRANSACTIONS: known.topics[TRANSACTIONS]})
+
+    async def await_metadata(version: int) -> None:
+        assert version == known.version
+        if not arrives:
+            raise TimeoutError
+        node.image = known
+
+    node.lead(await_metadata=await_metadata)
+    first = await (await node.active()).init()
+    request = pb.EndTransactionRequest(
+        transactional_id="billing-1", producer_id=first.producer_id, outcome=COMMIT, metadata_version=known.version
+    )
+    request.partitions.add(topic_id=ORDERS, partition=0)
+    with pytest.raises(PenstockError) as caught:
+        await node.coordinator.end(request)
+    assert caught.value.reason is Reason.METADATA_BEHIND
+    arrives = True
+    await node.coordinator.end(request)
+    assert node.told == [(first, P0, True)]
+
+
 async def test_operators_see_who_does_not_show_a_decision() -> None:
     node = await Node().active()
     first = await node.init()

@@ -259,3 +259,20 @@ def test_memory_does_not_grow_with_ended_transactions() -> None:
         assert run(300) - before < 6_000  # 20 bytes for each
     finally:
         tracemalloc.stop()
+
+
+def test_a_crowded_coordinator_tells_no_participant_that_its_transaction_is_over(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("penstock.node.coordinators.transaction.core.WAITING_REQUESTS", 1)
+    stand = Stand()
+    first = stand.opened(P)
+    stand.commits = False
+    stand.init(transactional_id="billing-2")
+    assert stand.answers[stand.ask(first, Q)] is TransactionRegistrationStatus.UNKNOWN
+    assert stand.refusal(stand.finish(first))[0] is Reason.OVERLOADED
+    stand.commits = True
+    stand.settle()
+    stand.opened(Q)
+    stand.finish(first)
+    assert [(one.participant, one.committed) for one in stand.told] == [(P, True), (Q, True)]

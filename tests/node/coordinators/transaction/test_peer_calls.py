@@ -172,6 +172,20 @@ async def test_without_an_answer_an_item_fails(pair: Pair, monkeypatch: pytest.M
     assert await pair.ask(1) is TransactionRegistrationStatus.UNKNOWN
 
 
+async def test_an_answer_that_comes_too_late_is_not_passed_on(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_exchange, "CHECK_S", 0.001)
+    pair.slow[1], answers = asyncio.Event(), []
+    pair.registrar.ask(TransactionKey(1, 0), PLACE, answers.append)
+    await until(lambda: pair.begun[1] == 1)
+    pair.coordinator = 3
+    await until(lambda: answers)
+    pair.coordinator = 2
+    pair.slow[1].set()
+    assert await pair.ask(2) is TransactionRegistrationStatus.REGISTERED
+    assert answers == [TransactionRegistrationStatus.UNKNOWN]
+    assert pair.service.streams == 1
+
+
 @pytest.mark.parametrize("participant", [PLACE, GROUP])
 @pytest.mark.parametrize("committed", [True, False])
 @pytest.mark.parametrize("node_id", [1, 2])
@@ -243,6 +257,7 @@ async def test_a_stream_has_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch)
     error = await pair.end(PLACE, committed=True)
     assert error is not None
     assert error.reason is Reason.OVERLOADED
+    assert await pair.ask(2) is TransactionRegistrationStatus.UNKNOWN
     pair.slow[1].set()
     assert await slow is TransactionRegistrationStatus.REGISTERED
     assert await pair.end(PLACE, committed=True) is None

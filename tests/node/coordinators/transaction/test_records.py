@@ -13,6 +13,7 @@ from penstock.node.coordinators.transaction.states import (
     TransactionMetadata,
     TransactionPhase,
 )
+from penstock.node.coordinators.transaction.transactions_log import build_table
 from penstock.node.partitions.transaction_ports import TransactionGroupParticipant, TransactionKey
 from penstock.storage.types import PartitionKey
 
@@ -70,3 +71,11 @@ def test_what_a_later_version_writes_is_skipped_and_damage_is_told() -> None:
         decode(bytes.fromhex(KEY), b"\xff")
     with pytest.raises(InvalidTransactionRecordError):
         decode(bytes.fromhex(KEY), b"\x18\x09")  # a state that nobody knows
+
+
+def test_a_record_that_cannot_be_read_costs_no_other_id(caplog: pytest.LogCaptureFixture) -> None:
+    key, value = encode(TransactionStateRecord("billing-2", STATE))
+    table = build_table({bytes.fromhex(KEY): b"\xff", b"\x12\x01x": b"", key: value})
+    assert list(table) == [("billing-2", STATE)]
+    (line,) = caplog.messages
+    assert KEY in line

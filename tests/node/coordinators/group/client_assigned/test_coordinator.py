@@ -16,6 +16,7 @@ from penstock.node.coordinators.group.client_assigned.core import (
     SyncGroupResult,
 )
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue
 from penstock.node.listeners.kafka.groups.consumer_protocol import write_subscription
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
@@ -130,6 +131,37 @@ async def test_offsets_are_not_reset_under_members_that_have_joined_meanwhile(no
         await resetting()
 
 
+async def test_a_reset_leaves_no_offset_for_a_group_that_was_deleted_meanwhile(node: Node) -> None:
+    """The next group of this name would begin there."""
+    coordinator, leaders = await leading(node, image_of()), Leaders()
+    request = pb.ResetOffsetsRequest(group_id="g", topics=["t"], earliest=EarliestOffset())
+    resetting = asyncio.create_task(
+        reset_offsets(request, coordinator, node.image, cast("LeaderOffsetFetcher", leaders), 1.0)
+    )
+    deleting = asyncio.create_task(coordinator.delete("g", validate_only=False))
+    await until(lambda: node.proposed)
+    node.show(image_of(groups=()))
+    await deleting
+    leaders.may_answer.set()
+    with pytest.raises(PenstockError) as caught:
+        await resetting
+    assert caught.value.reason is Reason.UNKNOWN_GROUP
+    assert coordinator.offsets("g") == {}
+
+
+async def test_no_offset_expires_under_a_member_whose_generation_is_not_stored_yet(node: Node) -> None:
+    node.partition.holds(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4, commit_time_ms=WALL_MS)))
+    coordinator = await leading(node, image_of(groups=("g", "idle")))
+    answer = joining(coordinator)
+    await asyncio.sleep(0)
+    node.now_ms = WALL_MS + 5_000
+    node.coordinators.tick(0)
+    await until(lambda: node.proposed)
+    assert [change.group_id for change in node.proposed] == ["idle"]
+    assert coordinator.offsets("g")[PARTITION].offset == 4
+    answer.cancel()
+
+
 def joining(coordinator: GroupCoordinator) -> "asyncio.Task[object]":
     """Let a member join as the listener does, and wait for others."""
     coordinator.membership.act("g", lambda core, _: core.on_client_assigned_join())
@@ -204,6 +236,16 @@ async def test_the_next_coordinator_goes_on_with_the_same_members(node: Node) ->
     assert later.client_assigned.heartbeat("g", "m", 1) is ClassicMemberStatus.OK
     assert await later.client_assigned.sync("g", "m", 1, {}) == SyncGroupResult("m", b"work", "connect", "p")
     assert await later.client_assigned.sync("g", "n", 1, {}) == JoinOrSyncRefusal("n", ClassicMemberStatus.UNKNOWN)
+
+
+async def test_a_former_coordinator_tells_no_assignment(node: Node) -> None:
+    coordinator = await leading(node, image_of())
+    await member(coordinator)
+    node.show(image_of(epoch=8))
+    node.lead(epoch=8)
+    with pytest.raises(PenstockError) as caught:
+        await coordinator.client_assigned.sync("g", "m", 1, {})
+    assert caught.value.reason is Reason.LEADER_NOT_AVAILABLE
 
 
 @pytest.mark.parametrize("cause", ["no controller", "stood still"])

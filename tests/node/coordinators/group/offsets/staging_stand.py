@@ -68,11 +68,14 @@ class Stand:
     """A coordinator that has loaded `table`."""
 
     def __init__(
-        self, table: CommittedOffsetTable | None = None, registrar: TransactionRegistrar | None = None
+        self,
+        table: CommittedOffsetTable | None = None,
+        registrar: TransactionRegistrar | None = None,
+        image: MetadataImage = IMAGE,
     ) -> None:
         self.table = table or CommittedOffsetTable()
         self.registrar = AskedRegistrar()
-        self.image = IMAGE
+        self.image = image
         self.appends: list[tuple[AppendRequest, Done]] = []
         self.refuse_append: PenstockError | None = None
         self.lost: list[PenstockError] = []

@@ -21,6 +21,7 @@ from penstock.node.coordinators.group.offsets.records import (
     RebalanceRecord,
 )
 from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable
+from penstock.node.coordinators.internal_log import log as internal_log
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.partitions.requests import NEVER_MS
 from penstock.protocol.errors import PenstockError, from_status
@@ -298,7 +299,7 @@ async def test_a_topic_that_is_deleted_while_its_end_is_asked_for_gets_no_offset
     assert world.appends == []
 
 
-async def test_a_large_request_is_appended_in_parts_and_answered_as_one() -> None:
+async def test_a_large_request_has_a_result_for_each_offset() -> None:
     world = World()
     request = pb.CommitOffsetsRequest(group_id="g", member_id="m", generation=1)
     for partition in range(9):
@@ -470,3 +471,49 @@ async def test_what_a_group_has_that_somebody_joined_meanwhile_does_not_expire()
     await world.settle()
     assert world.committed(0) == 1
     assert world.appends == []
+
+
+@pytest.mark.parametrize(("limit", "size"), [("PART_OFFSETS", 4), ("PART_METADATA_BYTES", 40)])
+async def test_each_offset_of_a_request_in_parts_is_written_once(
+    monkeypatch: pytest.MonkeyPatch, limit: str, size: int
+) -> None:
+    monkeypatch.setattr(committer, limit, size)
+    monkeypatch.setattr(internal_log, "BATCH_RECORDS", 1)  # each part gets a batch of its own
+    world = World()
+    offsets = [pb.OffsetCommit(topic_id=TOPIC, partition=one, offset=one + 1, metadata="x" * 10) for one in range(9)]
+    answer = world.committer.commit(pb.CommitOffsetsRequest(group_id="g", offsets=offsets), "client")
+    assert len(await world.settle()) == 4
+    assert len(await world.settle(PenstockError(Reason.NOT_ENOUGH_REPLICAS, "for a moment"))) == 4
+    assert not answer.done()
+    assert len(await world.settle()) == 1
+    assert reasons(answer) == [None] * 4 + [Reason.NOT_ENOUGH_REPLICAS] * 4 + [None]
+    assert [world.committed(one) for one in range(9)] == [1, 2, 3, 4, None, None, None, None, 9]
+    assert world.in_flight == []
+
+
+@pytest.mark.parametrize("reason", [Reason.OVERLOADED, Reason.NOT_COORDINATOR])
+async def test_a_commit_that_the_log_does_not_take_is_refused_and_frees_its_partition(
+    monkeypatch: pytest.MonkeyPatch, reason: Reason
+) -> None:
+    monkeypatch.setattr(internal_log, "WAITING_WRITES", 1)
+    world = World()
+    world.commit({0: 5})
+    if reason is Reason.NOT_COORDINATOR:
+        world.log.close(CLOSED)
+    assert reasons(world.commit({1: 6})) == [reason]
+    assert GroupPartition(TOPIC, 1) not in world.in_flight
+
+
+async def test_a_call_still_times_out_when_the_answered_ones_behind_it_are_cleared_away(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(committer, "WAITING_CALLS", 2)
+    world = World()
+    slow = world.commit({0: 2_000}, group_id="slow")  # its leader does not tell the end
+    for offset in range(5):
+        world.commit({1: offset})
+        await world.settle()
+    world.committer.expire(NEVER_MS)
+    assert reasons(slow) == [Reason.OUTCOME_UNKNOWN]
+    world.answer_ends.set()
+    await asyncio.gather(*world.tasks)

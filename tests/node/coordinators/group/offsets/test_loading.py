@@ -1,5 +1,7 @@
 """What a new coordinator reads from __offsets, of which compaction has removed records."""
 
+import pytest
+
 from penstock.node.coordinators.group.offsets.offsets_log import build_table, records_of
 from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, encode
 from penstock.node.coordinators.internal_log.log import Latest, collect_latest
@@ -26,3 +28,20 @@ def test_a_compacted_log_is_loaded() -> None:
     assert commit is not None
     assert commit.offset == 7
     assert list(records_of(emptied)) == []
+
+
+def test_a_record_that_cannot_be_read_costs_no_other_offset(caplog: pytest.LogCaptureFixture) -> None:
+    """A kind of record from a later version is skipped in silence."""
+    key, value = encode(OffsetCommitRecord("billing", PARTITION, OffsetCommitValue(7)))
+    damaged_key, _ = encode(OffsetCommitRecord("mailing", PARTITION, None))
+    pairs = [(damaged_key, b"\xff"), (b"\x7a\x01x", b""), (key, value)]
+    message = build([NewRecord(*pair, 1_000) for pair in pairs])
+    batch = LogBatch(4, 6, 0, 1_000, header_of(message), message.SerializeToString())
+    latest: Latest = {}
+    collect_latest(latest, [batch])
+    expected = [OffsetCommitRecord("billing", PARTITION, OffsetCommitValue(7))]
+    assert list(build_table(latest).records()) == expected
+    assert [record for _, record in records_of(batch)] == expected
+    loading, reading = caplog.messages
+    assert damaged_key.hex() in loading
+    assert "at offset 4" in reading

@@ -264,6 +264,30 @@ async def test_a_later_commit_of_the_member_stands_and_a_late_request_takes_noth
     assert stand.committed() == {0: 9, 1: 8}
 
 
+async def test_a_request_that_is_late_as_a_whole_opens_no_transaction() -> None:
+    stand = Stand()
+    stand.commit({0: 9}, sequence=2)
+    await stand.settle()
+    late = stand.stage(FIRST, {0: 5}, sequence=1)
+    await turn()
+    assert reasons(late) == [Reason.STALE_COMMIT]
+    assert stand.appends == []
+    assert not stand.in_flight
+
+
+async def test_what_was_staged_in_a_deleted_group_holds_no_partition_of_the_next_group_of_its_name() -> None:
+    """The former coordinator has failed before it could write the group's deletion."""
+    former = Stand()
+    await former.staged(FIRST, {0: 5})
+    stand = Stand(former.table, image=replace(IMAGE, groups={}))
+    stand.housekeeping.delete_orphans(stand.image)
+    await stand.settle()
+    stand.image = IMAGE
+    await stand.end(FIRST, committed=True)
+    assert stand.committed() == {}
+    assert not stand.in_flight
+
+
 async def test_rule_20_what_the_member_does_not_own_is_not_staged() -> None:
     stand = Stand()
     stand.refusals[P1] = PenstockError(Reason.PARTITION_NOT_OWNED, "no")
