@@ -124,6 +124,7 @@ def _add_members(decision: RebalanceDecision, removed_members: Mapping[str, Grou
     """Add the members that want to join.
 
     A static member that replaces a former member of its instance gets that member's target, so no partition moves.
+    If that is empty, a rebalance may have left the former member out while it was being removed, so all get new ones.
     """
     removed_by_instance = {member.instance_id: member for member in removed_members.values() if member.instance_id}
     holders = {member.instance_id for member in decision.members.values() if member.instance_id}
@@ -138,7 +139,7 @@ def _add_members(decision: RebalanceDecision, removed_members: Mapping[str, Grou
         else:
             member = replace(member, target=predecessor.target)
             decision.causes.append(f"{describe_member(member)} took over from {describe_member(predecessor)}")
-            decision.must_reassign = decision.must_reassign or _subscription_differs(predecessor, member)
+            decision.must_reassign |= not predecessor.target or _subscription_differs(predecessor, member)
         decision.members[member_id] = member
 
 

@@ -43,7 +43,8 @@ class CoreDriver:
 
     def new_core(self) -> ConsumerGroupCore:
         """Return the core of a coordinator that takes over now."""
-        catalog = SubscribableTopics.of(self.world.image.topics.values())
+        self._topics = self.world.image.topics
+        catalog = SubscribableTopics.of(self._topics.values())
         return ConsumerGroupCore(
             group_of(self.world), CoordinatorEpoch(*leadership(self.world)), self.limits, catalog, self.now_ms
         )
@@ -128,7 +129,9 @@ class CoreDriver:
 
     def show(self) -> None:
         """Show the core the current metadata."""
-        self.core.on_catalog(SubscribableTopics.of(self.world.image.topics.values()))
+        if self._topics is not self.world.image.topics:
+            self._topics = self.world.image.topics
+            self.core.on_catalog(SubscribableTopics.of(self._topics.values()))
         group = self.world.image.groups.get(GROUP)
         if group is not self.core.group and (group is not None or self.core.exists):
             self.outputs += self.core.on_group(group, self.now_ms)

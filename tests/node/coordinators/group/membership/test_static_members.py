@@ -100,3 +100,16 @@ def test_who_vanished_is_fenced_and_its_heir_waits_for_the_end_of_its_session() 
     assert driver.is_joined(newcomer)
     assert driver.owned("b") == parts("t", 0, 1, 2, 3)
     assert driver.group.generation == 2
+
+
+@pytest.mark.parametrize("topic_of_other", ["t", "u"])
+def test_a_successor_gets_partitions_although_a_rebalance_has_left_its_predecessor_out(topic_of_other: str) -> None:
+    driver = CoreDriver(t=4, u=1)
+    driver.join("a", instance_id="i", max_poll_interval_ms=2_000)
+    driver.settle()
+    driver.pass_time(3_000, "a")  # it hangs, and is removed at the end of its session
+    driver.join("other", topic_of_other)
+    driver.settle()
+    driver.join("b", instance_id="i")
+    driver.pass_time(SESSION_MS, "other")
+    assert len(driver.owned("b")) == (2 if topic_of_other == "t" else 4)
