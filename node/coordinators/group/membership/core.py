@@ -225,6 +225,8 @@ class ConsumerGroupCore:
         self._must_exist = False  # whether to create the group even without members
         self._is_copy = False  # whether a restore or a mirror has asked for that
         self._is_deleting = False
+        self._sent_deletions = 0
+        """How many deletions were sent and may still take effect. While there is one, deleting is not called off."""
         self.failure: PenstockError | None = None
         """Why the group could not be created or deleted."""
         heard_ms = now_ms + limits.takeover_grace_ms  # rule 31: all sessions start again
@@ -361,14 +363,14 @@ class ConsumerGroupCore:
     def on_client_assigned_join(self) -> Outputs:
         """A member with client-side assignment joins. Raises GROUP_NOT_EMPTY if the group has members of another kind.
 
-        This ends a deletion of the group. Raises COORDINATOR_LOADING while one is on its way to the controller: the
+        This ends a deletion of the group. Raises COORDINATOR_LOADING once that was sent to the controller: the
         metadata does not show such a member, so the controller would delete the group under it.
         """
         if not self._client_assigned_members():
             self.check_unused()
+        if self._sent_deletions:
+            raise PenstockError(Reason.COORDINATOR_LOADING, f"group {self.group_id!r} is being deleted; try again")
         if self._is_deleting:
-            if self._change.is_under_way:
-                raise PenstockError(Reason.COORDINATOR_LOADING, f"group {self.group_id!r} is being deleted; try again")
             self._is_deleting = False
             self.failure = PenstockError(Reason.GROUP_NOT_EMPTY, f"a member has joined group {self.group_id!r}")
         return []
@@ -490,7 +492,7 @@ class ConsumerGroupCore:
 
     @property
     def is_deleting(self) -> bool:
-        """Whether a deletion is pending. It ends when the group is deleted, or when a member joins first."""
+        """Whether a deletion is pending. It ends when the group is deleted, or a member joins before it is sent."""
         return self._is_deleting
 
     # ---- time and metadata
@@ -534,6 +536,7 @@ class ConsumerGroupCore:
         old_group, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
         self._owners = None
         self._change.on_group()
+        self._sent_deletions = 0  # they name the former group_epoch
         self.is_dirty = True
         if self.exists:
             self._must_exist = False
@@ -555,13 +558,14 @@ class ConsumerGroupCore:
         """Return the next change to send, or None if there is none or one is in flight."""
         if not self.is_dirty or not self._change.is_possible(now_ms):
             return None
-        if self._joins or self.group.members or self._client_assigned_members():
+        if not self._sent_deletions and (self._joins or self.group.members or self._client_assigned_members()):
             self._is_deleting = False
         change = self._deletion(wall_ms) if self._is_deleting else self._alteration(now_ms, wall_ms)
         if change is None:
             self.is_dirty = False
             return None
-        self._change.begin(self._joins)
+        self._sent_deletions += change.delete
+        self._change.begin(() if change.delete else self._joins)
         return change
 
     def on_answer(self, result: pb.ChangeResult | None, now_ms: int) -> Outputs:
@@ -574,7 +578,8 @@ class ConsumerGroupCore:
     def on_refused(self, error: PenstockError) -> Outputs:
         """The change in flight was refused: end the streams of the members that would have joined with it."""
         outputs: Outputs = []
-        if self._must_exist or self._is_deleting:
+        self._sent_deletions = max(0, self._sent_deletions - 1)
+        if self._must_exist or (self._is_deleting and not self._sent_deletions):
             self._must_exist = self._is_deleting = False
             self.failure = error
         for member_id in self._change.take_joins():

@@ -189,15 +189,15 @@ async def test_nobody_joins_a_group_on_its_way_out(node: Node) -> None:
 async def test_a_deletion_that_shows_late_takes_nothing_from_a_member_that_has_joined_since(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The controller has deleted the group, but this node's metadata is behind for longer than the caller waits."""
+    """The member was admitted before the deletion began, and has waited for its instance_id."""
     monkeypatch.setattr("penstock.node.coordinators.group.membership.shell.CALL_TIMEOUT_S", 0.0)
     coordinator = await leading(node, image_of())
     node.answering.set()
+    coordinator.membership.act("g", lambda core, _: core.on_client_assigned_join())
     with pytest.raises(PenstockError) as caught:
         await coordinator.delete("g", validate_only=False)
     assert caught.value.reason is Reason.OUTCOME_UNKNOWN
     await until(lambda: node.proposed)
-    coordinator.membership.act("g", lambda core, _: core.on_client_assigned_join())
     await member(coordinator)
     (result,) = (await coordinator.commit_outside_stream(commit("m"))).results
     assert not result.HasField("error")

@@ -9,7 +9,7 @@ from penstock.node.coordinators.group.membership.subscription import Subscribabl
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.core_driver import CoreDriver, commit_reasons, reason_of
-from tests.node.coordinators.group.membership.metadata import LIMITS, membership_request, parts
+from tests.node.coordinators.group.membership.metadata import LIMITS, alter, membership_request, parts
 
 
 def test_a_change_of_unknown_fate_is_decided_again_and_the_late_one_does_no_harm() -> None:
@@ -107,6 +107,48 @@ def test_a_group_with_members_is_not_deleted_nor_one_that_somebody_joins_meanwhi
     with pytest.raises(PenstockError) as caught:
         driver.core.delete(validate_only=False)
     assert caught.value.reason is Reason.GROUP_NOT_EMPTY
+
+
+@pytest.mark.parametrize("event", ["join", "client-assigned join", "refusal"])
+def test_a_deletion_of_unknown_outcome_is_not_called_off(event: str) -> None:
+    """Its caller would be told that the group stays, and commits would be taken for a group that then goes."""
+    driver = CoreDriver(t=2)
+    driver.core.ensure_exists()
+    driver.settle()
+    driver.core.delete(validate_only=False)
+    late = driver.decide()
+    driver.core.on_answer(None, driver.now_ms)
+    driver.now_ms += 1_000
+    if event == "join":
+        driver.join("a")
+    elif event == "client-assigned join":
+        with pytest.raises(PenstockError) as caught:
+            driver.core.on_client_assigned_join()
+        assert caught.value.reason is Reason.COORDINATOR_LOADING
+    assert driver.decide().delete
+    driver.core.on_answer(None, driver.now_ms)
+    if event == "refusal":
+        driver.core.on_refused(PenstockError(Reason.UNSUPPORTED, "no"))
+    assert driver.core.is_deleting
+    alter(driver.world, [late])
+    driver.show()
+    assert not driver.core.is_deleting
+    assert driver.core.failure is None
+    driver.settle()
+    assert set(driver.group.members) == ({"a"} if event == "join" else set())
+
+
+def test_a_deletion_that_is_refused_at_once_is_over() -> None:
+    driver = CoreDriver(t=2)
+    driver.core.ensure_exists()
+    driver.settle()
+    driver.core.delete(validate_only=False)
+    driver.decide()
+    driver.core.on_answer(None, driver.now_ms)
+    driver.core.on_refused(PenstockError(Reason.UNSUPPORTED, "no"))
+    assert driver.core.failure.reason is Reason.UNSUPPORTED
+    assert commit_reasons(driver, "", 0, *parts("t", 0)) == [None]
+    driver.core.on_client_assigned_join()
 
 
 def test_a_deleted_topic_that_a_condemned_member_alone_subscribes_to_makes_no_endless_generations() -> None:
