@@ -19,7 +19,8 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import apply_groups
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
-from tests.mutation import Mutant, raised
+from tests.mutation import Edit, Mutant, raised
+from tests.node.coordinators.group.membership import short_lived
 from tests.node.coordinators.group.membership.client import Client
 from tests.node.coordinators.group.membership.schedule import run
 from tests.node.coordinators.group.membership.world import GroupWorld
@@ -28,6 +29,11 @@ from tests.node.coordinators.group.membership.world import GroupWorld
 def _mutant(name, rule, shows, patches=(), *, world=GroupWorld, first_seed=0):
     worlds = raised(lambda seed: run(world(), seed))
     return Mutant(name, rule, name, patches, worlds=worlds, budget=150, first_seed=first_seed, shows=shows)
+
+
+def _short_lived(name, shows, edit, *, first_seed):
+    worlds = raised(short_lived.run)
+    return Mutant(name, "-", name, (Edit(*edit),), worlds=worlds, budget=150, first_seed=first_seed, shows=(shows,))
 
 
 # ---- the bugs
@@ -189,4 +195,22 @@ MUTANTS = (
     _mutant("not sticky", "-", ("I5",), ((assignor, "assign", _not_sticky),)),
     _mutant("blind to topics", "-", ("I7",), ((deciding, "topic_change_causes", _blind_to_topics),), first_seed=6),
     _mutant("client: no fence", "-", ("I1",), world=_of(Unfenced)),
+    _short_lived(
+        "deleted with commits in flight",
+        "I8",
+        (ConsumerGroupCore, "_deletion", "self._committing:", "False:"),
+        first_seed=0,
+    ),
+    _short_lived(
+        "a sent deletion is called off",
+        "I8",
+        (ConsumerGroupCore, "decide", "not self._sent_deletions", "True"),
+        first_seed=465,
+    ),
+    _short_lived(
+        "an empty target is taken over",
+        "I7",
+        (deciding, "_add_members", "not predecessor.target", "False"),
+        first_seed=828,
+    ),
 )

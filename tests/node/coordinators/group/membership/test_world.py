@@ -1,8 +1,11 @@
 """Random schedules of a group with its coordinators and members. They must detect every rule that is broken."""
 
+from collections import Counter
+
 import pytest
 
 from tests.mutation import Mutant, caught
+from tests.node.coordinators.group.membership import short_lived
 from tests.node.coordinators.group.membership.mutants import MUTANTS
 from tests.node.coordinators.group.membership.schedule import run
 from tests.node.coordinators.group.membership.world import GroupWorld
@@ -19,6 +22,11 @@ def test_invariants_hold_and_the_group_recovers_under_random_schedules() -> None
         run(world, seed)
         commits += world.commits_done
     assert commits > 10 * SEEDS  # the schedules did real work
+
+
+def test_invariants_hold_for_groups_that_come_and_go() -> None:
+    facts = sum((short_lived.run(seed).facts for seed in range(SEEDS)), Counter())
+    assert min(facts[what] for what in ("deletions", "early leaves", "refusals")) > SEEDS // 2
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
