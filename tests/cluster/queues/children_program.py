@@ -43,9 +43,19 @@ def terminated(child):
     return child.exitcode
 
 
+def nap():
+    """Sleep, and then run the handlers of the signals that have come.
+
+    From Python 3.13 on, a process that a thread has forked runs them only if the signal interrupts a system call, or
+    when a function such as pthread_sigmask looks for signals. One that came between two sleeps would be left for ever.
+    """
+    time.sleep(0.01)
+    signal.pthread_sigmask(signal.SIG_BLOCK, ())
+
+
 def rest():
     while True:
-        time.sleep(0.01)
+        nap()
 
 
 def compute():
@@ -149,7 +159,7 @@ SIGNALS = []
 
 def until_signalled():
     while not SIGNALS:
-        time.sleep(0.01)
+        nap()
     return "finished"
 
 
