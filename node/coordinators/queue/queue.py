@@ -252,18 +252,22 @@ class Queue:
             partition.clear(cursors[partition.index] if partition.index < len(cursors) else LOG_START)
 
     def own_source(self, topic_id: bytes) -> bytes:
-        """Return the id by which dead letters refer to a topic, unless a restore has set another."""
-        return self.info.queue_id.to_bytes(8) + topic_id
+        """Return a new id by which dead letters can refer to a topic: the ids of the queue and the topic.
+
+        If a restore has given that to a copy of the topic, a new number stands between them.
+        """
+        queue_id = self.info.queue_id.to_bytes(8)
+        is_used = any(topic.source == queue_id + topic_id for topic in self.topics.values())
+        return queue_id + (self._coordinator.new_number() if is_used else b"") + topic_id
 
     def follows(self, topic: TopicInfo) -> bool:
         """Whether the topic is mirrored, and the queue's state in it is that of the mirror's source (rule 80)."""
         queue_topic = self.topics.get(topic.name)
-        return (
-            bool(topic.config.mirror)
-            and queue_topic is not None
-            # A state that was copied from another cluster keeps the source id that it had there.
-            and queue_topic.source != self.own_source(topic.topic_id)
-        )
+        if not topic.config.mirror or queue_topic is None:
+            return False
+        # A state that was copied from another cluster keeps the source id that it had there.
+        source = queue_topic.source
+        return not (source.startswith(self.info.queue_id.to_bytes(8)) and source.endswith(topic.topic_id))
 
     def name_topic(self, name: str, topic: QueueTopic) -> None:
         """Note which topic a name stands for."""

@@ -1,5 +1,6 @@
 """Which dead letters a retry may use (rule 81)."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -11,11 +12,12 @@ from penstock.node.coordinators.queue.queue import IDLE_MS
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
 from tests.mutation import Edit
-from tests.node.coordinators.queue.stand import DEAD, MAILS, Stand, offsets_of
-from tests.node.coordinators.queue.test_copies import refusal
+from tests.node.coordinators.queue.stand import DEAD, MAILS, Stand, offsets_of, topic
+from tests.node.coordinators.queue.test_copies import mirror, refusal
 from tests.node.coordinators.queue.test_state import pages_of
 
 PLACE = DEAD, 0
+COPY = b"c" * 16
 
 
 class Letters(Stand):
@@ -119,6 +121,34 @@ def test_rule_81_a_restore_retires_the_letters_that_are_newer_than_its_state():
     stand.restore(pages)
     assert stand.work() == [2, 3]
     assert stand.retry() == [1]
+
+
+def restore_beside(stand):
+    """Restore a backup of the topic under another name, into the same queue."""
+    (page,) = pages_of(stand)
+    page.partitions[0].topic = "copy"
+    topics, topic_ids = {**stand.image.topics, COPY: topic(COPY, "copy")}, {**stand.image.topic_ids, "copy": COPY}
+    stand.image = replace(stand.image, topics=topics, topic_ids=topic_ids)
+    stand.restore([page])
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True], ids=["read on", "forgotten and met again"])
+def test_a_topic_keeps_its_later_letters_when_its_backup_is_restored_beside_it(stand, is_forgotten):
+    restore_beside(stand)
+    if is_forgotten:
+        stand.operate(partial(operations.reset, (), ["mails"], stand.ends, validate_only=False))
+        stand.operate(lambda queue: queue.meet(stand.image.topics[MAILS]))
+    stand.end = 8
+    stand.work(failing=[7])
+    assert stand.retry() == [7]
+    assert sorted(stand.queue.partitions[COPY][0].entries) == [1, 3, 5]
+
+
+def test_the_copy_of_a_mirrored_topic_does_not_make_the_queue_follow_the_mirror(stand):
+    mirror(stand, "one")
+    restore_beside(stand)
+    stand.end = 7
+    assert stand.work() == [6]
 
 
 def test_a_backup_knows_which_letters_are_retired(stand):
