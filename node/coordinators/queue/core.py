@@ -236,7 +236,8 @@ class QueueCoordinatorCore:
         """Process the inputs and due timers, as many as fit into one step."""
         context = self._begin(given)
         while self._inputs and context.changes < STEP_CHANGES:
-            self._inputs.popleft().run()
+            self._inputs[0].run()  # if this fails, `refuse_callers` still finds the caller
+            self._inputs.popleft()
         # A settlement that has arrived in time counts, however long it has waited for its step.
         oldest_call_ms = next((one.arrived_ms for one in self._inputs if one.arrived_ms is not None), given.now_ms)
         for entry in context.leases.take_due(min(oldest_call_ms, given.now_ms - given.lease_lag_ms), STEP_CHANGES):
@@ -413,13 +414,18 @@ class QueueCoordinatorCore:
         """
         answers: list[tuple[Reply, object]] = [(one.reply, error) for one in self._inputs if one.reply is not None]
         self._inputs = deque(one for one in self._inputs if one.reply is None)
+        # Between steps, only one that has failed leaves outcomes and answers here. Nothing of it was written.
+        answers += [(reply, error) for reply, _ in self._outcomes]
+        calls = [call for call, _ in self._answers]
         for queue in self.queues.values():
             for call in queue.waiting_calls():
                 queue.withdraw(call)
-                if not call.results:
-                    answers.append((call.reply, error))
-                elif call.step > self._committed_steps:
-                    answers.append((call.reply, unknown))
-                else:
-                    answers.append((call.reply, WorkerResponse(call.results)))
+                calls.append(call)
+        for call in calls:
+            if not call.results:
+                answers.append((call.reply, error))
+            elif call.step > self._committed_steps:
+                answers.append((call.reply, unknown))
+            else:
+                answers.append((call.reply, WorkerResponse(call.results)))
         return answers
