@@ -365,8 +365,7 @@ class QueueCoordinatorCore:
             if queue in due_queues:
                 self._reads += queue.reads.plan()
         for call in due_calls:
-            if (call_queue := self.queues.get(call.request.queue_id)) is not None:
-                call_queue.on_waited(call)
+            self.queues[call.request.queue_id].on_waited(call)
         parcels: list[ParcelOrder] = []
         dropped: list[Entry] = []
         for queue in touched:
