@@ -8,7 +8,7 @@ import pytest
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.messages import DONE, GIVE_UP
 from penstock.node.coordinators.queue.operations import Letter, RetryPiece
-from penstock.node.coordinators.queue.queue import IDLE_MS
+from penstock.node.coordinators.queue.queue import IDLE_MS, Queue
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
 from tests.mutation import Edit
@@ -123,6 +123,15 @@ def test_rule_81_a_restore_retires_the_letters_that_are_newer_than_its_state():
     assert stand.retry() == [1]
 
 
+def test_the_notes_in_a_backup_do_not_revive_newer_letters(stand):
+    stand.reset(2)
+    pages = pages_of(stand)
+    stand.work(failing=[4])
+    stand.restore(pages)
+    assert stand.work() == [2, 3, 4, 5]
+    assert stand.retry() == [1]
+
+
 def restore_beside(stand):
     """Restore a backup of the topic under another name, into the same queue."""
     (page,) = pages_of(stand)
@@ -212,3 +221,9 @@ def test_each_mutant_of_rule_81_is_caught(name, monkeypatch):
     Edit(operations, *MUTANTS[name]).apply_with(monkeypatch)
     with pytest.raises(AssertionError):
         run_tests()
+
+
+def test_a_copy_that_shares_its_id_with_the_original_is_caught(stand, monkeypatch):
+    Edit(Queue, "own_source", "if is_used else", "if False else").apply_with(monkeypatch)
+    with pytest.raises(AssertionError):
+        test_a_topic_keeps_its_later_letters_when_its_backup_is_restored_beside_it(stand, is_forgotten=False)

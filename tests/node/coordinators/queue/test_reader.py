@@ -128,6 +128,11 @@ def assert_one_without_content(found, span):
     assert f"offsets {BASE} to {last} is not readable" in broken.problem
 
 
+async def test_bytes_behind_the_last_record_make_no_second_job_at_its_offset():
+    found = await read(sealed(encoded(numbered(2), "kafka") + b"\0", 2, "kafka"), 2)
+    assert [(one.offset, one.value) for one in found.contents] == [(BASE, b"v"), (BASE + 1, b"v"), (BASE + 2, b"sound")]
+
+
 @FORMS
 @pytest.mark.parametrize("deltas", [(0, 0, 1), (1, 0, 2), (0, 1, 3), (2, 1, 0)], ids=str)
 async def test_wrong_offset_deltas_make_a_batch_unreadable(form, deltas):

@@ -1,12 +1,16 @@
 """What holds when steps are late or refused, and when the cache is small."""
 
+from functools import partial
+
 import pytest
 
-from penstock.node.coordinators.queue import core, operations, reads
+from penstock.node.coordinators.queue import core, operations, queue, reads
 from penstock.node.coordinators.queue.contents import JobContent
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, GIVE_UP, OK, WorkerRequest
 from penstock.node.coordinators.queue.reads import ReadKind
+from penstock.protocol.reasons import Reason
 from tests.node.coordinators.queue.stand import DEAD, MAILS, QUEUE, QUEUE_ID, WALL_MS, Stand, offsets_of, settlements
+from tests.node.coordinators.queue.test_copies import refusal
 
 LEASE_MS = 30_000
 
@@ -19,6 +23,21 @@ def test_settlements_that_came_in_time_count_although_their_steps_are_late(monke
     answers = [stand.submit(request) for request in requests]
     stand.wait(2 * LEASE_MS)
     assert [answer.results for (answer,) in answers] == [[OK]] * 3
+
+
+def test_too_many_waiting_calls_hold_up_no_settlement(monkeypatch):
+    monkeypatch.setattr(queue, "WAITING_CALLS", 1)
+    stand = Stand(1)
+    taken, taking = stand.take(), WorkerRequest(QUEUE, QUEUE_ID, "ada", (), (MAILS,), max_jobs=1, wait_ms=60_000)
+    stand.submit(taking)
+    assert refusal(stand.call, taking) is Reason.OVERLOADED
+    assert stand.call(taking._replace(settlements=settlements(taken, DONE))).results == [OK]
+
+
+def test_a_call_that_a_reset_has_overtaken_is_refused_before_it_waits_in_a_forgotten_topic():
+    stand = Stand(1)
+    stand.operate(partial(operations.reset, (), ["mails"], {}, validate_only=False))
+    assert refusal(stand.take) is Reason.COORDINATOR_LOADING
 
 
 def test_leases_begin_anew_after_nobody_could_settle():
