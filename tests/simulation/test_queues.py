@@ -5,9 +5,13 @@ from collections import Counter
 import pytest
 
 from penstock.node.coordinators.queue import operations
+from penstock.node.coordinators.queue.core import QueueCoordinatorCore
+from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.coordinators.queue.records import QueueLogTable
 from tests.mutation import Edit, caught
 from tests.simulation import queues
 from tests.simulation.queues import mutants, queueing
+from tests.simulation.queues.plan import FIRST_RARE_SEED
 
 pytestmark = pytest.mark.long
 
@@ -22,6 +26,7 @@ COMMON = (
     "backups of several pages",
 )
 RARE = ("trims of the state", "waits for replicas", "retried jobs", "purged or vanished")
+OF_RARE_ACTIONS = ("split parcels", "drop of oversized", "retry of delayed", "open jobs beside gaps")
 
 
 def facts_of(worlds, seeds):
@@ -37,6 +42,7 @@ def facts_of(worlds, seeds):
     ("seeds", "shown"),
     [
         pytest.param(range(14), COMMON, id="from 0"),
+        pytest.param(range(FIRST_RARE_SEED + 3, FIRST_RARE_SEED + 13), OF_RARE_ACTIONS, id="with rare actions"),
         pytest.param(
             range(14, 100), (*RARE, "resets", "cursors that went back"), id="from 14", marks=pytest.mark.nightly
         ),
@@ -63,3 +69,19 @@ def test_a_deliberate_bug_is_caught(mutant):
 def test_a_backup_that_skips_a_job_between_its_pages_is_caught(monkeypatch):
     Edit(operations, "read_state", "jobs[room].offset,", "jobs[room].offset + 1,").apply_with(monkeypatch)
     assert any("a backup lacks" in (queues.run(seed).failure or "") for seed in range(100))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("edit", "invariant"),
+    [
+        (Edit(QueueCoordinatorCore, "refuse_callers", "call.step > self._committed_steps", "False"), "AnswersAre"),
+        (Edit(Queue, "on_parcel", "repack(parcel, singly=True)", "finish(parcel)"), "NoJobLost"),
+        (Edit(QueueLogTable, "apply_gap", "stored.again_from is None", "False"), "NoJobLost"),
+    ],
+    ids=["a refused settlement is confirmed", "a large parcel is dropped", "a gap is passed over"],
+)
+def test_a_bug_that_needs_a_rare_action_is_caught(edit, invariant):
+    with edit.apply():
+        seeds = range(FIRST_RARE_SEED, FIRST_RARE_SEED + 100)
+        assert any((queues.run(seed).failure or "").startswith(invariant) for seed in seeds)

@@ -118,6 +118,7 @@ class Audit:
         self._topics = defaultdict(dict)
         self._numbers = set()
         self._owed, self._letters, self._retried = Counter(), Counter(), Counter()
+        self._oversized, self._excused = set(), Counter()
         self._cuts = {}
 
     @property
@@ -148,12 +149,28 @@ class Audit:
         """A batch of a topic is committed."""
         self.records[topic_id, partition].append(batch)
         for known in records_of(batch):
-            told = {name.removeprefix(PREFIX): value for name, value in known.headers}
-            if "source" in told:
-                source = bytes.fromhex(told["source"].decode())
-                account = self.account(int.from_bytes(source[:8]), source[8:], int(told["partition"]))
-                account.letters[int(told["offset"])].append((topic_id, partition, known.offset))
-                self._on_letter(account, int(told["offset"]), topic_id, known)
+            if (origin := self._origin(known.headers)) is not None:
+                account, offset = origin
+                account.letters[offset].append((topic_id, partition, known.offset))
+                self._on_letter(account, offset, topic_id, known)
+
+    def _origin(self, headers):
+        """Return the account and the offset that a dead letter names, or None for another record."""
+        told = {name.removeprefix(PREFIX): value for name, value in headers}
+        if "source" not in told:
+            return None
+        source = bytes.fromhex(told["source"].decode())
+        return self.account(int.from_bytes(source[:8]), source[-16:], int(told["partition"])), int(told["offset"])
+
+    def on_too_large(self, target, letters, *, is_written):
+        """Rule 54: a topic has refused a parcel as too large. `is_written`: another attempt got through."""
+        self.facts["split parcels"] += len(letters) > 1
+        for letter in letters:
+            account, offset = self._origin((one.key, one.value) for one in letter.headers)
+            if len(letters) == 1:
+                self._oversized.add((str(account), offset, target))
+            else:
+                self._excused[str(account), offset, target] += is_written
 
     def _on_letter(self, account, offset, target, letter):
         key = str(account), offset, target
@@ -162,7 +179,7 @@ class Audit:
         self.facts["letters"] += 1
         if offset >= account.cut_at or (account.cut_at < NEVER and self._owed[key]):
             return  # what is left of a parcel gets a new number
-        if self._letters[key] > self._owed[key]:
+        if self._letters[key] > self._owed[key] + self._excused[key]:
             self.breach("OneLetter", f"{account}: letter {self._letters[key]} of {offset}, {self._owed[key]} are due")
         record = account.records.jobs[offset]
         if (letter.key, letter.value) != record[:2] and not self._is_no_job(account, offset):
@@ -334,6 +351,9 @@ class Audit:
         self._note_closed(account, offset)
         if old.parcel:
             key = str(account), offset, old.target
+            if self._letters[key] < self._owed[key] and key in self._oversized and (offset, "drop") in account.changed:
+                self._owed[key] -= 1
+                self._excused[key] += 1  # an attempt may still be under way
             has_cause = self._letters[key] >= self._owed[key] or not settings.dead_letter_topic
             if account.letters[offset] and account.closings[offset] == 1:
                 account.buried.add(offset)

@@ -35,7 +35,8 @@ class Backup:
         settings = self._info.settings._replace(dead_letter_topic="any")  # without one, dying jobs would be dropped
         queue = core.queues[self._info.queue_id] = core.view(replace(self._info, settings=settings))
         for page in self._pages:
-            operations.restore_state(page, {}, queue)
+            for _ in range(2):  # as after an unknown outcome
+                operations.restore_state(page, {}, queue)
         counters.check_counters(core)
         return queue
 

@@ -77,6 +77,9 @@ def check_awake(core):
             is_reading = reads._backlog_reads or reads._is_reading(partition, ReadKind.AHEAD) or reads._failed
             if (open_ones or (partition.unread and not is_full)) and not is_reading:
                 raise Violation(f"Awake: a call waits, and partition {partition.index} has a job that is not read")
+        for selection in (one for one in queue._watched if not (one.waiting or one.woken)):
+            if any(partition.ahead and not partition.is_full for partition in selection.members):
+                raise Violation("Awake: a job is at hand, and has ended no watch")
 
 
 def check_empty(core):

@@ -35,7 +35,7 @@ class DataLog:
         self._epoch_starts = [0]
         self._leaderless_until = 0.0
         self._watchers = {}
-        self.request_ids = set()
+        self.request_ids, self.refused_ids = set(), set()
 
     @property
     def high_watermark(self):

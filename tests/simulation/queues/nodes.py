@@ -122,7 +122,13 @@ class Node:
     async def _append_letters(self, topic_id, request):
         await self._world.travel()
         log = self._world.log_of(topic_id, request.partition)
+        if self._world.is_too_large(request):
+            log.refused_ids.add(request.request_id)
+            self._world.audit.on_too_large(topic_id, request.records, is_written=request.request_id in log.request_ids)
+            raise PenstockError(Reason.RECORD_TOO_LARGE, "the batch is too large")
         if request.request_id not in log.request_ids:
+            if request.request_id in log.refused_ids:
+                self._world.audit.on_too_large(topic_id, request.records, is_written=True)
             log.request_ids.add(request.request_id)
             log.append([_record_of(letter) for letter in request.records])
 

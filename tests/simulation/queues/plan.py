@@ -44,6 +44,17 @@ FAULTS = {
 UNCLEAN = {"unclean": 0.5, "transaction": 0, "purge": 0, "trim": 0, "compact": 0, "retry": 0, "rest": 0}
 UNCLEAN |= {"change_jobs": 0}
 """After these a cursor may have no leader epoch, and then nobody can tell that its log was cut."""
+RARE = {
+    "change_worker": 1.0,
+    "refuse": 0.3,
+    "refuse_long": 0.05,
+    "overload": 0.2,
+    "limit_letters": 0.4,
+    "help_job": 3.0,
+    "look_past_gap": 1.0,
+}
+"""Likewise, but only from FIRST_RARE_SEED on, since tests and mutants name the seeds below it."""
+FIRST_RARE_SEED = 2_000
 LIMITS = {
     (core, "RESTATE_BYTES"): (300, 3_000),
     (core, "RESTATE_FACTOR"): (1,),
@@ -77,6 +88,7 @@ def in_small(seed):
     values |= dict.fromkeys(((one, "STEP_CHANGES") for one in (core, queue, partition)), rng.choice((1, 4, 5_000)))
     values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (partition, "SOON_MS"): rng.choice((0, 600_000))}
     values[operations, "STATE_PAGE_JOBS"] = rng.choice((2, 5))
+    values[partition, "LISTED_OFFSETS"] = rng.choice((2, 100))
     with ExitStack() as stack:
         for (module, name), value in (values | {(contents, "MAX_JOB_BYTES"): JOB_BYTES}).items():
             stack.enter_context(mock.patch.object(module, name, value))
@@ -124,8 +136,17 @@ def plan_of(seed):
     rates |= {kind: rate * rng.choice((0, 0, 1, 3)) for kind, rate in FAULTS.items()}
     rates |= {"change_jobs": 6.0} if seed % 8 == 7 else {}
     rates |= UNCLEAN if rng.random() < 0.15 else {}
+    actions = _drawn(rng, rates)
+    if seed >= FIRST_RARE_SEED:
+        rng = random.Random(f"{seed} rare")
+        rare = {kind: rate * rng.choice((0, 1, 1, 3)) for kind, rate in RARE.items()}
+        actions += _drawn(rng, rare | ({"help_job": 0} if "unclean" in rates else {}))
+    return tuple(sorted(actions, key=lambda action: action.time))
+
+
+def _drawn(rng, rates):
     actions, time = [], 0.0
-    while (time := time + rng.expovariate(sum(rates.values()))) < SECONDS:
+    while any(rates.values()) and (time := time + rng.expovariate(sum(rates.values()))) < SECONDS:
         kind = rng.choices(tuple(rates), tuple(rates.values()))[0]
         actions.append(Action(round(time, 4), kind, value=round(rng.random(), 6)))
-    return tuple(actions)
+    return actions

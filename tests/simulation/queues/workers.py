@@ -36,6 +36,10 @@ class Habits(NamedTuple):
     waits_ms: tuple[int, ...] = (0, 300, 2_000)
     is_member: bool = False
     """It speaks Kafka's protocol: it asks for single partitions, and its settlements name no delivery (rule 56)."""
+    is_patient: bool = False
+    """It sends most settlements with its next take, and that waits for jobs all the same."""
+    is_watching: bool = False
+    """It waits for jobs with a watch, and then takes them without waiting."""
 
 
 class Held(NamedTuple):
@@ -88,9 +92,12 @@ class Worker:
             own = tuple(sorted(rng.sample(places, rng.randint(1, len(places)))))
             own = tuple(places) if self._mood.is_calm and rng.random() < 0.9 else own
             request = request._replace(topic_ids=(), partitions=own, yield_ms=rng.choice((None, 50)))
+        elif habits.is_watching:
+            await self._call(request._replace(max_jobs=0, is_watch=True), [])
+            request = request._replace(wait_ms=0)
         said = [one for one in self._gathered if one[0].queue_id == request.queue_id]
         self._gathered = []
-        answer = await self._call(request._replace(wait_ms=0) if said else request, said)
+        answer = await self._call(request._replace(wait_ms=0) if said and not habits.is_patient else request, said)
         if answer is None:
             return 0
         sent, queue_id, response = answer
@@ -118,7 +125,8 @@ class Worker:
         if action is None:
             return
         settlement = self._settlement(held, action, delay_ms)
-        if self._scheduler.now >= self._mood.rests_until and rng.random() < 0.2 and not self._habits.is_member:
+        share = 0.8 if self._habits.is_patient and not self._mood.is_calm else 0.2
+        if self._scheduler.now >= self._mood.rests_until and rng.random() < share and not self._habits.is_member:
             self._gathered.append((held, settlement))
             return
         for _ in range(rng.choice((1, 3, 20))):

@@ -2,10 +2,12 @@
 
 import asyncio
 import random
+from contextlib import ExitStack
 from dataclasses import replace
+from unittest import mock
 
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
-from penstock.node.coordinators.queue import administration, messages, queue
+from penstock.node.coordinators.queue import administration, core, messages, queue
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import NOT_BEFORE_HEADER
 from penstock.protocol.reasons import Reason
@@ -19,6 +21,7 @@ from tests.simulation.kernel.scheduler import START, Scheduler
 from tests.simulation.queues import counters
 from tests.simulation.queues.audit import JOB_BYTES, Audit
 from tests.simulation.queues.backups import Backup
+from tests.simulation.queues.gaps import check_gap
 from tests.simulation.queues.logs import DataLog, StateLog
 from tests.simulation.queues.nodes import Node, result_of
 from tests.simulation.queues.plan import SECONDS, options_of
@@ -30,6 +33,7 @@ STALL_S = 15.0
 """Without faults, a queue that has jobs changes within this time: leases, delays and waiting reads are shorter."""
 FINISH_S = 600.0
 EVENTS_PER_S = 60_000
+CALL_LIMITS = (core, "WAITING_INPUTS"), (queue, "WAITING_CALLS")
 
 
 def draw_settings(rng, *, ordered):
@@ -71,6 +75,8 @@ class World:
         self.logs, self.nodes, self._workers = {}, [], {}
         self.is_calm = False
         self.rests_until = self._outage_until = 0.0
+        self._letter_limit = 0, 0.0
+        self._limits = ExitStack()
         self._produced = 0
         self._backup = None
 
@@ -95,6 +101,11 @@ class World:
         if topic_id not in self.audit.image.topics:
             raise PenstockError(Reason.UNKNOWN_TOPIC, "the topic was deleted")
         return self.logs[topic_id, index]
+
+    def is_too_large(self, request):
+        """Whether the dead-letter topic refuses a batch now."""
+        most_bytes, until = self._letter_limit
+        return request.ByteSize() > most_bytes and not self.is_calm and self.scheduler.now < until
 
     def _is_removed(self, topic_id, index, offset):
         log = self.logs[topic_id, index]
@@ -127,7 +138,8 @@ class World:
         self.loop.run(self._begin)
         for action in plan:
             self.scheduler.at(START + action.time, self.loop.run, self._perform, action)
-        self._run_for(SECONDS)
+        with self._limits:
+            self._run_for(SECONDS)
         self._run_for(self.rests_until - self.scheduler.now)
         self.loop.run(self._heal)
         self._finish()
@@ -331,6 +343,26 @@ class World:
         self.audit.step_s = None
         self.state.refuses_until = self.scheduler.now + 2 * rng.random()
 
+    def _refuse_long(self, rng):
+        """For so long that all leases begin anew afterwards."""
+        self.audit.step_s = None
+        self.state.refuses_until = self.scheduler.now + core.MAX_STALL_MS / 1000 + rng.random()
+
+    def _overload(self, rng):
+        """For a while, the coordinator has room for only one call that waits, for a step or for jobs."""
+        self._limits.enter_context(mock.patch.object(*rng.choice(CALL_LIMITS), 1))
+        self.loop.call_later(rng.random(), self._limits.close)
+
+    def _limit_letters(self, rng):
+        """For a while, the dead-letter topic takes one small letter at a time, or none. Some jobs die together."""
+        huge = [record_pb2.Record(value=bytes(JOB_BYTES + 1)) for _ in range(rng.choice((0, 2, 3)))]
+        self.logs[self._any_place(rng)].append([self._record(rng), *huge])
+        limit = rng.choice((1, 700)), self.scheduler.now + 4 * rng.random()
+        self.loop.call_later(0.3 * rng.random(), setattr, self, "_letter_limit", limit)
+
+    def _look_past_gap(self, rng):
+        self.guarded(check_gap, self.audit, self.state, rng)
+
     def _outage(self, rng):
         self._outage_until = self.scheduler.now + 2 * rng.random()
 
@@ -339,6 +371,12 @@ class World:
         habits, task = self._workers[number]
         task.cancel()
         self._start_worker(number, habits)
+
+    def _change_worker(self, rng):
+        number = rng.randrange(len(self._workers))
+        habits, task = self._workers[number]
+        task.cancel()
+        self._start_worker(number, habits._replace(is_patient=rng.random() < 0.7, is_watching=rng.random() < 0.3))
 
     def _clock(self, rng):
         """A clock is wrong for a while, or for ever if its node knows the time of the others."""
@@ -388,8 +426,21 @@ class World:
         anywhere = rng.randint(0, self.logs[topic_id, index].stable_end)
         offset = rng.choice([*account.entries, anywhere]) if rng.random() < 0.5 else anywhere
         worker = rng.choice([one.worker for one in account.entries.values() if one.worker] + [""])
+        self._change(info, account, offset, action, worker)
+
+    def _help_job(self, rng):
+        """Retry a job that is delayed, or drop one that is dying. That must be refused unless it is oversized."""
+        info = self._any_queue(rng)
+        accounts = self.audit.accounts_of(info.queue_id, self.audit.image)
+        jobs = [(one, *job) for one in accounts for job in one.entries.items() if job[1].parcel or job[1].due_ms]
+        if jobs:
+            account, offset, entry = rng.choice(jobs)
+            self._change(info, account, offset, "drop" if entry.parcel else "retry", "")
+
+    def _change(self, info, account, offset, action, worker):
         account.changed |= {(offset, action), *([] if action == "retry" else [(offset, worker)])}
-        job = {"topic": self.audit.image.topics[topic_id].name, "topic_id": topic_id, "partition": index}
+        topic = self.audit.image.topics[account.topic_id]
+        job = {"topic": topic.name, "topic_id": topic.topic_id, "partition": account.partition}
         request = v1.ChangeJobsRequest(queue=info.name, action=action, jobs=[job | {"offset": offset}], worker=worker)
         self.spawn(self._count_changes(request, info.queue_id))
 
