@@ -4,7 +4,7 @@ import pytest
 
 from penstock.node.partitions.repair import repairer
 from tests.mutation import Mutant, caught
-from tests.simulation.damage import run
+from tests.simulation.damage import Action, run
 from tests.simulation.damage.mutants import MUTANTS
 from tests.simulation.damage.plan import SCENES
 
@@ -22,6 +22,11 @@ def test_damage_is_repaired_or_told(seed: int) -> None:
 def test_rule_76_a_new_leader_resigns_in_time_although_its_pauses_have_grown(monkeypatch) -> None:
     monkeypatch.setattr(repairer, "FIRST_PAUSE_MS", repairer.LAST_PAUSE_MS)
     assert run(4).failure is None
+
+
+def test_rule_77_a_former_leader_cuts_the_end_that_it_has_given_up() -> None:
+    result = run(2, (Action(3.0, "give_up_tail", 1, value=0.5), Action(6.5, "heal", 1, value=0.5)))
+    assert (result.failure, result.facts["tails given up"]) == (None, 1)
 
 
 @pytest.mark.nightly

@@ -168,6 +168,20 @@ class DamageFaults(Faults):
                 0.4, partial(self.harm, machine, key, 2**62, rng, ways=[harm.bit_in_heads], is_fair=False)
             )
 
+    def _give_up_tail(self, _, value):
+        """A leader is cut off, and an operator gives up the damaged end of its log. Later it must cut that end."""
+        world, (machine, key) = self._world, self._first_leader()
+        broker, loop = machine.broker, machine.process.loop
+        self._orphan(machine, key, self._rng(value), 3.0, has_last_copy=False)
+
+        async def give_up():
+            with contextlib.suppress(PenstockError):
+                await broker.parts.partitions.scrubber.step(b"", "")
+                lost = await broker.parts.partitions.repairer.give_up(broker.replicas.find(key), force=True)
+                world.checks.count("tails given up" if lost else "tails without a loss")
+
+        world.scheduler.after(0.41, loop.run, lambda: loop.create_task(give_up()))
+
     def _demand_progress(self, *_):
         """The controller would replace a leader that is stuck, but only after seconds (rule 70)."""
         world, truth = self._world, self._world.checks.truth(self._first_leader()[1])

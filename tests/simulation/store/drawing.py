@@ -30,6 +30,7 @@ from penstock.storage import (
     Write,
 )
 from penstock.storage.compaction import CompactionParameters, CompactionStep, CompactionSummary
+from penstock.storage.compactor import _joined
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.v1 import common_pb2
 from tests.simulation.store.observing import PRODUCERS, answer, described, plan
@@ -235,7 +236,8 @@ class Drawing:
             return self.checkpoint()
         count, writes = rng.choice((1, 1, 2, 8)), []
         for log, (content, steps) in zip(handles, sides, strict=True):
-            writes.append(Compact.of([self.step(log, content, step) for step in steps[:count]]))
+            taken = _joined(steps[:count]) if writes else steps[:count]  # the real store gets them as a node does
+            writes.append(Compact.of([self.step(log, content, step) for step in taken]))
             del steps[:count]
         return lambda side: writes[side]
 
