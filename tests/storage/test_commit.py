@@ -16,6 +16,7 @@ from penstock.storage import (
     CreateLog,
     DropLog,
     ExpireProducers,
+    Flush,
     LogDroppedError,
     RecordStart,
     StaleEpochError,
@@ -172,3 +173,15 @@ def test_too_many_open_transactions_cost_one_append(store: Store, monkeypatch: p
     writes = [Append(log, 0, (batch(at, stamp=ProducerStamp(at, 0, 0), transactional=True),)) for at in range(3)]
     assert errors(store, *writes) == [None, None, AppendFailedError]
     assert (log.state.log_end_offset, len(log.open_transactions()), log.producer(2)) == (2, 2, None)
+
+
+def test_a_group_that_grows_by_the_checkpoint_that_it_waits_for_is_durable(tmp_path: Path) -> None:
+    """Once the checkpoint has done the work of the Flush, that log's append needs the journal too."""
+    sent = [batch(at, value=bytes(SMALLEST_JOURNAL_BYTES // 2 - 100)) for at in range(2)]
+    with contextlib.closing(new_store(tmp_path, journal_bytes=SMALLEST_JOURNAL_BYTES)) as store:
+        one, other = new_log(store), new_log(store, 2)
+        append(store, one, sent[0])
+        done(store, Flush(one), Append(one, 0, (sent[1],)), Append(other, 0, (sent[0],)))
+        assert store.journal.used == 0
+    with contextlib.closing(Store.open(tmp_path, options())) as store:
+        assert [log.read(0, 2, 2**20) for log in store.logs()] == [sent, sent[:1]]

@@ -41,6 +41,7 @@ from tests import waiting
 from tests.storage.integrity import check_integrity
 from tests.storage.old_format import turn_old
 from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle, use_small_limits
+from tests.storage.test_damage import put, rows_of
 
 pytestmark = pytest.mark.long
 
@@ -366,3 +367,11 @@ def test_a_wrong_plan_changes_nothing(store: Store, monkeypatch: pytest.MonkeyPa
     (outcome,) = commit(store, WRONG_PLANS[text](step))
     assert (type(outcome.error), text in str(outcome.error)) == (StaleCompactionError, True)
     assert step.log.read(0, 12, 2**20) == before
+
+
+async def test_damage_of_the_index_that_it_finds_is_told(store: Store, planner: CompactionProcess) -> None:
+    log = filled(store)
+    ((key, row),) = rows_of(store, "blocks")
+    put(store, "blocks", key, row[:-1] + b"?")
+    with pytest.raises(DamagedStoreError, match="replace-store"):
+        await planned(planner, log)

@@ -496,3 +496,20 @@ def test_a_damaged_pointer_makes_no_hole_of_a_leaf_that_is_needed(
         settle(store)
         assert content(store) == {key(2): written[key(2)], key(3): written[key(3)]}
     assert "are not those that lead to it" in caplog.text
+
+
+@pytest.mark.usefixtures("stay")
+def test_no_hole_is_made_before_the_index_could_be_read(old: Path, written: Content) -> None:
+    """The first step learns which batches are needed. It is repeated if it finds no slot in the table of readers."""
+    with opened(old, max_readers=8) as store:
+        with contextlib.ExitStack() as readers:
+            with contextlib.suppress(lmdb.ReadersFullError):
+                while True:
+                    readers.enter_context(store.environment.begin())
+            Committer(store).sweep()
+        clock = count(0, checkpoints.RETRY_MS)
+        store.environment.now_ms = lambda: next(clock)
+        for _ in range(3):
+            Committer(store).sweep()
+        assert store.environment.legacy_spare_bytes == 0
+        assert content(store) == written
