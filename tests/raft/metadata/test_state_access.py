@@ -5,6 +5,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata import apply_access
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, acl_of
+from penstock.raft.metadata.access_copies import TOKEN, AccessItem, item_record
 from tests.raft.metadata.access_world import acl, acls, user, users
 from tests.raft.metadata.metadata_world import World
 
@@ -82,3 +83,20 @@ def test_more_than_it_can_hold_is_refused(world: World) -> None:
     broken = user("a", tokens=["t"])
     broken.put_tokens[0].hash = b"short"
     assert users(world, broken).refusal == pb.REFUSAL_MALFORMED
+
+
+def test_a_revoked_copy_is_noted_until_no_source_has_it(world: World) -> None:
+    """Without the note, the second source would bring the token back."""
+    token = AccessItem(TOKEN, "ann", "t1")
+
+    def copy(origin: str, **fields: object) -> None:
+        step = pb.CopyAccess(origin=origin, revision=world.image.access.copies.revision, **fields)
+        assert world.do(copy_access=step).refusal == pb.REFUSAL_UNSPECIFIED
+
+    for origin in ("a/1", "b/2"):
+        copy(origin, users=pb.AlterUsers(changes=[user("ann", tokens=["t1"])]), claimed=[item_record(token)])
+    users(world, user("ann", removed_tokens=["t1"]))
+    copy("a/1", released=[item_record(token)])
+    assert world.image.access.copies.removed[token].origins == ("b/2",)
+    copy("b/2", released=[item_record(token)])
+    assert not world.image.access.copies.removed
