@@ -92,6 +92,30 @@ def test_rule_76_a_member_of_the_elr_stays_eligible_while_the_other_is_copied_an
     assert world.committed[0] == Entry(1, 0, 0)
 
 
+# ---- orders that cross other events
+
+
+@pytest.mark.parametrize(
+    ("steps", "end"),
+    [
+        ("flush B; outcomes B; deliver A B", 2),
+        ("elect B; learn B; deliver A B", 2),
+        ("deliver A B; disconnect B; flush B fail=1; outcomes B", 2),
+        ("deliver A B", 1),
+    ],
+    ids=["it has fetched since", "it is elected", "the cut fails without a stream", "nothing crosses it"],
+)
+def test_rule_43_a_follower_is_cut_only_by_an_order_that_still_applies(steps: str, end: int) -> None:
+    """A has failed to write a record that B has, and orders B to drop it. B is still moving its log start."""
+    world = play(World(), "exchange A B C; produce A p0; exchange A B C; trim A 1")
+    play(world, "push A B; push A C; deliver A B; deliver A C; deliver B A; deliver C A; flush A; outcomes A")
+    play(world, "produce A p0; push A B; deliver A B; flush B; outcomes B; deliver A B; flush A fail=0; outcomes A")
+    play(world, f"open B; deliver B A; {steps}")
+    world.flush(2)
+    assert len(world.nodes[2].disk.entries) == end
+    play(world, "settle")
+
+
 # ---- the disk
 
 
