@@ -79,3 +79,11 @@ def test_rule_3_a_replaced_leader_appends_nothing_for_a_client_that_knows_a_late
     replica = Replica()
     assert reason(replica.send(request(leader_epoch=2))) is Reason.NOT_LEADER
     assert replica.partition.log_end_offset == 0
+
+
+def test_rule_25_a_request_of_an_epoch_that_its_producer_has_left_is_refused():
+    partition = Replica().partition
+    partition.fence_producer(7, 2)
+    with pytest.raises(PenstockError) as refusal:
+        partition.fence_producer(7, 1)
+    assert refusal.value.reason is Reason.PRODUCER_FENCED

@@ -895,3 +895,31 @@ def test_rule_72_a_follower_keeps_up_for_twice_as_long_after_each_relapse_unless
     leader.on_unreachable(C)
     leader.on_view(view_of((A,), epoch + 1), now_ms)
     assert proposals(leader.on_open(C, session(C, 99), at(0))) == [(A, C)]
+
+
+# ---- the cores' checks of their callers
+
+
+def test_a_leader_stops_at_what_would_take_committed_records_back() -> None:
+    log = bounds(10, mark=6)
+    leader = leader_of(log, isr=(A,))
+    with pytest.raises(InvariantViolationError, match="while appends are refused"):
+        leader.append_records(1)
+    with pytest.raises(InvariantViolationError, match="another leader epoch"):
+        leader.on_view(view_of(leader_epoch=EPOCH + 1), 0)
+    log.durable_end = 5
+    with pytest.raises(InvariantViolationError, match="below the high watermark"):
+        leader.on_append_failed()
+
+
+def test_a_leader_keeps_its_isr_if_it_is_shown_an_older_one() -> None:
+    leader = leader_of(bounds(10, mark=6))
+    assert (leader.on_view(view_of((A, B), 0), 0), leader.isr) == ([], {A, B, C})
+
+
+@pytest.mark.parametrize(("leader_epoch", "base_offset"), [(2, 9), (2, 11), (1, 10)])
+def test_no_batch_is_noted_that_does_not_continue_the_log(leader_epoch: int, base_offset: int) -> None:
+    epochs = LeaderEpochCache([(2, 0)], 10)
+    with pytest.raises(InvariantViolationError):
+        epochs.append_epoch(leader_epoch, base_offset, 12)
+    assert (epochs.starts(), epochs.log_end_offset) == ([(2, 0)], 10)
