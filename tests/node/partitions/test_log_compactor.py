@@ -192,8 +192,12 @@ async def test_a_compaction_is_finished_although_the_start_moves_before_each_wri
     ]
 
 
-async def test_a_compaction_whose_log_was_cut_meanwhile_removes_nothing(store: Store) -> None:
+async def test_a_compaction_whose_log_was_cut_meanwhile_removes_nothing(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """After an unclean election, the record that has superseded the first one is gone."""
+    monkeypatch.setattr(compaction, "MERGED_BATCHES", 1)
+    monkeypatch.setattr(log_compactor, "GROUP_WRITES", 1)  # so the first write names no batch that was cut
     log = new_log(store)
     append(store, log, record(0, b"k", b"1"), record(1, b"x", b"1"), record(2, b"k", b"2"))
     done(store, CheckpointHighWatermark(log, 3))

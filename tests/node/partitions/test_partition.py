@@ -3,9 +3,12 @@
 import pytest
 
 from penstock.node.partitions import PartitionReadRequest
+from penstock.node.partitions.repair.gaps import empty_batches
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.node.partitions.replica import COMMITTED, Replica, reason, request
+from penstock.raft.metadata.topic_config import ATTACHING
+from penstock.storage import EpochStart
+from tests.node.partitions.replica import COMMITTED, TIMEOUT_MS, Replica, reason, request
 from tests.node.partitions.tier.world import World
 
 
@@ -63,6 +66,15 @@ async def test_a_trim_whose_leadership_ends_while_the_tier_is_changed_has_an_unk
     with pytest.raises(PenstockError) as refusal:
         await world.partition.trim(1, None, 60)
     assert (refusal.value.reason, world.partition.tier.pointer.start_offset) == (Reason.OUTCOME_UNKNOWN, 1)
+
+
+async def test_rule_104_no_reader_gets_past_the_empty_batches_of_a_tier_that_is_being_attached(tmp_path):
+    world = World(tmp_path)
+    world.configure(restoring=ATTACHING)
+    ((empty, _, _),) = empty_batches([EpochStart(1, 0)], 0, 5)
+    world.partition.restore_batch(empty, TIMEOUT_MS, lambda _: None)
+    world.replica.replicate()
+    assert (world.partition.high_watermark, await world.replica.read()) == (5, [])
 
 
 async def test_a_trim_above_the_high_watermark_deletes_nothing():

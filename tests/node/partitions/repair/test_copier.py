@@ -13,11 +13,15 @@ import pytest
 from penstock.node.partitions.repair import copier, service
 from penstock.node.partitions.repair.copier import NoCopyError
 from penstock.node.partitions.repair.gaps import GapFiller
+from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
 from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.protocol.batch import ProducerStamp, header_of
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import marker
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import (
     Append,
     Committer,
@@ -239,6 +243,24 @@ async def test_a_replica_whose_answer_is_of_no_use_may_still_have_the_records(
     with pytest.raises(NoCopyError):
         await own.give_up([faulty])
     assert await own.repair([faulty, whole]) == []
+    assert_whole(own, history)
+
+
+async def test_rule_77_an_operator_gives_nothing_up_while_a_replica_is_down(make: Make, history: History) -> None:
+    own, other = make(history.batches), make(history.batches)
+    own.flip(own.blocks()[2], in_heads=True)
+    (damage,), other.is_down = own.damages(), True
+    partition = mock.Mock(key=own.log.key, high_watermark=damage.end, has_new_gap=False)
+    partition.shell = mock.Mock(log=own.log, core=None, blocked_cut=None)
+    repairs = Repairer(mock.Mock(find=lambda _: partition), own.store, lambda: MetadataImage(1, "c", 1), None)
+    repairs._copier = lambda *_: own.copier([other])
+    repairs.on_damage(damage)
+    with pytest.raises(PenstockError, match="node 2 is down") as refusal:
+        await repairs.give_up(partition)
+    assert (refusal.value.reason, repairs.counts.given_up) == (Reason.NOT_ENOUGH_REPLICAS, 0)
+    other.is_down = False
+    assert await repairs.give_up(partition) == []
+    await repairs.close()
     assert_whole(own, history)
 
 
