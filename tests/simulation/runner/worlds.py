@@ -76,6 +76,7 @@ KINDS = {
         Kind("threads", "tests.simulation.threads", seeds=200, chunk=10, least=6),
         Kind("frail", "tests.simulation.frail", seeds=200, chunk=10, least=6),
         Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10, least=4),
+        Kind("operating", "tests.simulation.cluster.operating", seeds=200, chunk=10, least=4),
         Kind("silence", "tests.simulation.silence", seeds=80, chunk=8, least=2),
         Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3, least=4),
         Kind("damage", "tests.simulation.damage", seeds=200, chunk=8, least=4),
