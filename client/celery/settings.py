@@ -160,7 +160,10 @@ def _prefix(paths: list[str | None]) -> str:
     if others:
         raise ValueError(f"the broker URLs have different prefixes as their paths: {prefix!r} and {others[0]!r}")
     if not PREFIX.fullmatch(prefix):
-        raise ValueError(f"the broker URL's path is {prefix!r}, not a prefix of up to 64 letters, digits, - and _")
+        raise ValueError(
+            f"the broker URL's path is {prefix!r}, not a prefix of up to 64 letters, digits, - and _"
+            " that begins with a letter or a digit"
+        )
     return prefix
 
 
