@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from penstock.node.coordinators.internal_log import log as internal_log
 from penstock.node.coordinators.transaction.records import TransactionStateTable
 from penstock.protocol import count_limits
 from penstock.protocol.reasons import Reason
 from tests.mutation import Mutant, caught
-from tests.simulation.transactions import crowded, from_json, new_world, plan_of, run, to_json
+from tests.simulation.transactions import crowded, from_json, new_world, plan_of, run, strained, to_json
 from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.mutants import MUTANTS
 from tests.simulation.transactions.plan import CALM
@@ -40,6 +41,15 @@ def test_rule_40_ids_that_make_room_tear_no_transaction(seeds: range, monkeypatc
     results = [run(seed, kinds=crowded.KINDS) for seed in seeds]
     assert {result.seed: result.failure for result in results if result.failure} == {}
     assert min(sum(result.facts.get(fact, 0) for result in results) for fact in ("forgotten", "committed")) > len(seeds)
+
+
+@pytest.mark.parametrize("seeds", [range(24), pytest.param(range(24, 300), marks=pytest.mark.nightly)], ids=str)
+def test_rare_troubles_of_coordinators_tear_no_transaction(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(internal_log, "BATCH_RECORDS", 1)  # other writes come between the parts of a table
+    results = [run(seed, kinds=strained.KINDS) for seed in seeds]
+    assert {result.seed: result.failure for result in results if result.failure} == {}
+    for fact in ("committed", "no producer id", "gap", "delete", "abort after commit"):
+        assert any(result.facts.get(fact) for result in results), fact
 
 
 @pytest.mark.nightly

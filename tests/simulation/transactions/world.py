@@ -233,11 +233,14 @@ class World(Servers):
         self.run(coordinator.stage(message), staged)
 
     def _finish(self, work: Work, dice: Dice) -> None:
+        self._send_end(work, dice, partial(self._finished, work), committing=bool(work.committing))
+
+    def _send_end(self, work: Work, dice: Dice, answered: Callable[[Any], None], *, committing: bool) -> None:
         message = transaction_service_pb2.EndTransactionRequest(
             transactional_id=work.program.transactional_id,
             producer_id=work.identity.producer_id,
             producer_epoch=work.identity.producer_epoch,
-            outcome=_HOW[bool(work.committing)],
+            outcome=_HOW[committing],
         )
         if work.program.names:
             message.group_ids.append(GROUP)
@@ -247,7 +250,7 @@ class World(Servers):
         def arrive(dice: Dice, done: Any) -> None:
             self.run(self.transactions.anyone(dice).service.end(message), done)
 
-        self.send(dice, arrive, partial(self._finished, work))
+        self.send(dice, arrive, answered)
 
     def _finished(self, work: Work, answer: Any) -> None:
         program = work.program
