@@ -10,13 +10,19 @@ from penstock.node.coordinators.group.client_assigned.core import (
     Outputs,
     SavedClassicGroup,
 )
-from tests.mutation import Mutant, raised
+from tests.mutation import Edit, Mutant, raised
+from tests.node.coordinators.group.client_assigned import working
 from tests.node.coordinators.group.client_assigned.world import World
 
 
 def _mutant(name, invariant, method, substitute, first_seed=0):
     patch, worlds = (ClientAssignedGroupCore, method, substitute), raised(lambda seed: World(seed).run())
     return Mutant(name, invariant, name, (patch,), worlds=worlds, budget=100, first_seed=first_seed, shows=(invariant,))
+
+
+def _working(name, invariant, *edit):
+    patch, worlds = Edit(ClientAssignedGroupCore, *edit), raised(working.run)
+    return Mutant(name, invariant, name, (patch,), worlds=worlds, budget=100, shows=(invariant,))
 
 
 _on_sync, _on_saved = ClientAssignedGroupCore.on_sync, ClientAssignedGroupCore.on_saved
@@ -71,4 +77,6 @@ MUTANTS = (
     _mutant("a process that is at work is replaced", "O1", "_is_in_use", lambda *_: False, 20),
     _mutant("a generation begins before all have joined again", "O1", "_complete_join", _goes_on_without_the_others),
     _mutant("a member does not hear of a rebalance", "O4", "on_heartbeat", _joining_is_no_news),
+    _working("a commit of any generation counts", "O5", "may_commit", "generation)", "self.generation)"),
+    _working("a busy member is removed early", "O1", "tick", "self._deadline_ms", "self._began_ms + 10_000"),
 )

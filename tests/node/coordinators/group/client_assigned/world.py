@@ -87,8 +87,11 @@ class World:
     # ---- what happens
 
     def _start(self, slot: int) -> None:
-        self.slots[slot] = Process(self, f"static-{slot}" if slot % 2 else "")
+        self.slots[slot] = self._new_process(f"static-{slot}" if slot % 2 else "")
         self.alive.append(self.slots[slot])
+
+    def _new_process(self, instance_id: str) -> "Process":
+        return Process(self, instance_id)
 
     def _disturb(self) -> None:
         if self.now >= BUSY_MS:
