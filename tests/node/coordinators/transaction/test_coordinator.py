@@ -11,12 +11,14 @@ import pytest
 
 from penstock.node.coordinators.internal_log import log
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode
 from penstock.node.coordinators.transaction import coordinator as coordinator_module
 from penstock.node.coordinators.transaction.coordinator import (
     TransactionCoordinator,
     TransactionCoordinatorDependencies,
 )
 from penstock.node.coordinators.transaction.core import EXPIRED_AT_ONCE, LARGEST_KEPT_MS
+from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.transaction_ports import (
@@ -241,6 +243,24 @@ async def test_a_question_for_another_coordinator_is_not_answered() -> None:
         await node.coordinator.ask(TransactionKey(16 + KEY.partition + 1, 0), P0)
         is TransactionRegistrationStatus.UNKNOWN
     )
+
+
+async def test_a_node_whose_metadata_may_be_behind_calls_no_id_unknown() -> None:
+    """Its producer would take a transaction for lost that may be committed, and repeat it."""
+
+    def check_serving() -> None:
+        raise PenstockError(Reason.NOT_SERVING, "no contact with the controller")
+
+    unused: Any = None
+    coordinators = LocalTransactionCoordinators(
+        CoordinatorHostNode(1, MetadataImage, unused, check_serving, unused), unused
+    )
+    with pytest.raises(PenstockError) as caught:
+        coordinators.find("billing-1")
+    assert caught.value.reason is Reason.NOT_SERVING
+    with pytest.raises(PenstockError) as caught:
+        coordinators.of_transaction(TransactionKey(1_003, 0))
+    assert caught.value.reason is Reason.LEADER_NOT_AVAILABLE
 
 
 async def test_a_transaction_whose_topic_is_deleted_ends() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from penstock.node.coordinators.transaction.core import END_WAIT_MS, EXPIRED_AT_ONCE, WRITE_END_MS
 from penstock.node.coordinators.transaction.records import encode
-from penstock.node.coordinators.transaction.states import TransactionPhase
+from penstock.node.coordinators.transaction.states import ExpireTransactionalIdEvent, TransactionPhase
 from penstock.node.coordinators.transaction.transactions_log import build_table
 from penstock.node.coordinators.transaction.transitions import EndTransactionResult, TransactionStateTransitions
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
@@ -238,6 +238,13 @@ def test_an_id_that_is_used_again_is_not_forgotten() -> None:
     asked = stand.ask(first, P)
     stand.settle()
     assert stand.answers[asked] is TransactionRegistrationStatus.REGISTERED
+
+
+def test_an_expiry_that_comes_late_forgets_no_open_transaction() -> None:
+    stand = Stand()
+    first = stand.opened(P)
+    stand.request(ExpireTransactionalIdEvent(stand.now_ms))
+    assert stand.state.transaction == first
 
 
 def test_memory_does_not_grow_with_ended_transactions() -> None:

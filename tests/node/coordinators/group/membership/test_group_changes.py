@@ -138,6 +138,35 @@ def test_a_deletion_of_unknown_outcome_is_not_called_off(event: str) -> None:
     assert set(driver.group.members) == ({"a"} if event == "join" else set())
 
 
+def test_members_that_the_server_assigns_to_stay_out_beside_those_that_assign_themselves() -> None:
+    """The change that adds the first one has landed after its process, and the coordinator, had given up on it."""
+    driver, others = CoreDriver(t=2), []
+    driver.core._client_assigned_members = lambda: len(others)
+    stream = driver.join("a")
+    late = driver.decide()
+    driver.core.on_answer(None, driver.now_ms)
+    driver.core.on_stream_end("a", stream)
+    driver.core.on_client_assigned_join()
+    others.append("m")
+    alter(driver.world, [late])
+    driver.show()
+    for member_id in ("a", "b"):
+        with pytest.raises(PenstockError) as caught:
+            driver.join(member_id)
+        assert caught.value.reason is Reason.GROUP_NOT_EMPTY
+    driver.core.on_client_assigned_join()
+
+
+def test_a_subscription_that_changes_while_its_member_joins_is_not_lost() -> None:
+    driver = CoreDriver(t=2, u=1)
+    driver.join("a")
+    joining = driver.decide()
+    driver.core.on_subscribe(membership_request("a", "t", "u"))
+    driver.answer(joining)
+    driver.settle()
+    assert driver.owned("a") == parts("t", 0, 1) | parts("u", 0)
+
+
 def test_a_deletion_that_is_refused_at_once_is_over() -> None:
     driver = CoreDriver(t=2)
     driver.core.ensure_exists()

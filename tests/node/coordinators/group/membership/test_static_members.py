@@ -102,6 +102,19 @@ def test_who_vanished_is_fenced_and_its_heir_waits_for_the_end_of_its_session() 
     assert driver.group.generation == 2
 
 
+def test_who_is_fenced_and_then_leaves_lets_its_heir_begin_at_once() -> None:
+    driver = CoreDriver(t=4)
+    stream = driver.join("a", instance_id="i")
+    driver.settle()
+    driver.core.on_stream_end("a", stream)
+    newcomer = driver.join("b", instance_id="i")
+    driver.settle()
+    assert not driver.is_joined(newcomer)
+    driver.core.on_leave("a", "", driver.now_ms, returning=False)
+    driver.settle()
+    assert driver.owned("b") == parts("t", 0, 1, 2, 3)
+
+
 @pytest.mark.parametrize("topic_of_other", ["t", "u"])
 def test_a_successor_gets_partitions_although_a_rebalance_has_left_its_predecessor_out(topic_of_other: str) -> None:
     driver = CoreDriver(t=4, u=1)

@@ -1,5 +1,6 @@
 """Offsets inside transactions: how a group's coordinator stages and settles them, and whom it asks."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -262,6 +263,20 @@ async def test_a_later_commit_of_the_member_stands_and_a_late_request_takes_noth
     await stand.settle()
     await ended
     assert stand.committed() == {0: 9, 1: 8}
+
+
+async def test_offsets_that_are_all_above_the_end_open_no_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def ask(partitions: list[GroupPartition]) -> dict[GroupPartition, int]:
+        return dict.fromkeys(partitions, 1_000)
+
+    monkeypatch.setattr(Stand, "_spawn", staticmethod(asyncio.ensure_future))
+    stand = Stand()
+    monkeypatch.setattr(stand, "ask", ask)
+    answer = stand.stage(FIRST, {0: 1_001})
+    await turn()
+    assert reasons(answer) == [Reason.OFFSET_ABOVE_END]
+    assert (stand.appends, stand.registrar.asked) == ([], [])
+    assert not stand.in_flight
 
 
 async def test_a_request_that_is_late_as_a_whole_opens_no_transaction() -> None:
