@@ -166,7 +166,6 @@ class PruneJob:
     async def _spare_backup(self, manifest: BackupObjects) -> None:
         listed = self._unneeded.get(manifest.catalog)
         self._spare(manifest.objects)
-        self._walked.update(manifest.indexes)  # a manifest lists all segments of an index of format 1
         if manifest.catalog:
             try:
                 catalog = await self._catalog(manifest.catalog, listed)
@@ -176,6 +175,7 @@ class PruneJob:
                 raise BackupError(f"{error}. Delete {path_of(manifest.name)} first if that backup is lost") from error
             self._spare(catalog.packs)
             await self._spare_rows(catalog, catalog.logs)
+        self._walked.update(manifest.indexes)  # a manifest lists all segments of an index of format 1
 
     async def _catalog(self, path: str, listed: StoredObjectInfo | None) -> StoredIndexes:
         """Read a catalog, unless the last round has, and the listing still shows it. Its name has its checksum."""
