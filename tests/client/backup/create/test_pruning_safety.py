@@ -5,10 +5,13 @@ import os
 import time
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 import pytest
 
+from penstock import _system
+from penstock.client.backup.create import manifest_pruner
 from penstock.client.backup.create.manifest_pruner import ManifestPruner
 from penstock.client.backup.create.prune_job import KeptBackups, prune_all
 from penstock.client.backup.errors import BackupError
@@ -25,6 +28,11 @@ pytestmark = pytest.mark.long
 
 NAMES = [f"2027-01-0{day}T00-00-00.000Z" for day in (1, 2, 3, 4)]
 LATER = "2027-01-05T00-00-00.000Z"
+
+
+@pytest.fixture(autouse=True)
+def without_syncs(monkeypatch):
+    monkeypatch.setattr(_system, "sync_file", lambda _: None)  # thousands of files are written
 
 
 def now_ms():
@@ -175,6 +183,38 @@ async def test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_co
         if is_last:
             break
     assert outcomes == {0, 1}
+
+
+async def test_a_reader_keeps_its_backup_if_the_manifests_are_deleted_in_portions(tmp_path, monkeypatch):
+    monkeypatch.setattr(manifest_pruner, "REMEMBERED_BYTES", 1)
+    await test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_come(tmp_path)
+
+
+async def test_a_reader_chooses_again_if_its_backup_is_pruned_before_it_has_the_lease(tmp_path):
+    location, chosen = await filled(tmp_path), []
+
+    async def choose_oldest():
+        chosen.append(await location.find((await location.names())[0]))
+        await pruned(location, 2)
+        return chosen[-1]
+
+    async with leases.reading_chosen(location, choose_oldest) as manifest:
+        await pruned(location, 1)
+        assert (manifest.name, await whole_backups(tmp_path)) == (NAMES[2], NAMES[2:])
+
+
+@pytest.mark.parametrize(("keep", "other_keep"), [(1, 2), (2, 1)])
+async def test_two_commands_that_prune_at_once_ruin_no_backup(tmp_path, monkeypatch, keep, other_keep):
+    for name in ("REMEMBERED_BYTES", "REMEMBERED_PATHS"):  # each manifest is read again when it is needed
+        monkeypatch.setattr(manifest_pruner, name, 0)
+    for turn in count():
+        location, other = await filled(folder := tmp_path / str(turn)), BackupRepository(str(folder))
+        await location.hold(NAMES[0], "it is needed")
+        requests = before_request(location, turn, partial(pruned, other, other_keep))
+        await pruned(location, keep)
+        if next(requests) <= turn:
+            break
+        assert await whole_backups(folder) == [NAMES[0], NAMES[3]]
 
 
 async def test_rule_120_a_backup_that_is_being_made_keeps_what_it_reuses(tmp_path):
