@@ -243,6 +243,9 @@ class World:
             cluster_uuid=UUID, tiers=pointers, topic_ids=image.topics, state=image.tier_location
         )
 
+    async def describe_tier(self, _partition, _topic_id):
+        return self.describe()
+
     async def update_tier_location(self, former_sequence, state):
         update = pb.UpdateTierLocationRequest(former_sequence=former_sequence, state=state)
         answer = await self._change(controller_pb2.ChangeTiersRequest(change=metadata_pb2.SetTiers(location=update)), 1)
