@@ -81,6 +81,19 @@ async def test_no_record_leaves_the_disks_for_an_index_that_the_pointer_has_lost
     assert (world.partition.local_start, await world.values()) == (0, ["a"])
 
 
+@pytest.mark.parametrize("is_of_format_1", [False, True])
+@pytest.mark.parametrize("harm", [lambda data: data[:-1], lambda data: data[:-1] + bytes([data[-1] ^ 1])])
+async def test_no_record_leaves_the_disks_for_an_index_that_is_damaged(tmp_path, is_of_format_1, harm):
+    world = World(tmp_path)
+    world.write("a")
+    await (world.save_in_format_1() if is_of_format_1 else world.save())
+    index = tmp_path / world.partition.tier.pointer.index
+    index.write_bytes(harm(index.read_bytes()))
+    world.elect(world.copy_of_log())
+    await world.free_disk()
+    assert (world.partition.local_start, await world.values()) == (0, ["a"])
+
+
 async def test_a_trim_that_the_controller_does_not_answer_has_an_unknown_outcome(tmp_path):
     world = await saved(tmp_path, "a", "b")
 

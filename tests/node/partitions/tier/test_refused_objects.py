@@ -1,6 +1,6 @@
 """Nothing is given up for an object that the store fails to return for a while, whichever object it is."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from penstock.client.backup.create.position_saver import PositionSaver
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError, DamagedObjectError, DiskReadError
 from penstock.client.backup.formats import backup_format
 from penstock.client.backup.formats.backup_format import METADATA, QueueBackup, name_of
 from penstock.client.backup.formats.tier_format import spare_of
@@ -107,6 +107,21 @@ async def test_a_run_that_may_skip_what_is_missing_keeps_it(tmp_path, scene, ref
         assert await world.values() == ["a", "b"], world.refused
 
 
+@pytest.mark.parametrize("reads", range(2, 10, 2))
+async def test_an_index_that_comes_back_during_a_run_is_not_given_up(tmp_path, reads):
+    world, numbers = await with_index(tmp_path), count()
+    index = world.partition.tier.pointer.index
+    end = refuse(
+        world.repository, lambda name: name in {index, spare_of(index)} and next(numbers) < reads, DiskReadError
+    )
+    await world.save(skips_missing=True)
+    end()
+    await world.save()
+    await world.prune()
+    world.elect(world.copy_of_log())
+    assert await world.values() == ["a"]
+
+
 @each_refusal
 async def test_a_partition_that_cannot_be_read_keeps_all_that_has_left_the_disks(tmp_path, refusal):
     world = await of_format_1(tmp_path, with_manifest=False)
@@ -141,6 +156,18 @@ async def test_a_restore_that_skips_damage_does_not_skip_a_segment_that_is_denie
     with pytest.raises(BackupError, match="AccessDenied"):
         await anext(reader.log_batches(log, 0, 0))
     assert not reader.lost
+
+
+@pytest.mark.parametrize("refusal", [DiskReadError, partial(DamagedObjectError, problem="it is missing")])
+async def test_a_restore_that_skips_damage_skips_an_index_only_if_it_is_lost_and_says_so(tmp_path, refusal):
+    world = await with_index(tmp_path)
+    manifest, index = await world.repository.find(None), world.partition.tier.pointer.index
+    reader, logs = BackupReader(world.repository, manifest, skips_damaged=True), logs_of(targets(manifest, (), {}))
+    await reader.open()
+    refuse(world.repository, {index, spare_of(index)}.__contains__, refusal)
+    with pytest.raises(DiskReadError) if refusal is DiskReadError else nullcontext():
+        await reader.check(logs)
+    assert reader.lost == ([] if refusal is DiskReadError else [("t", 0, 0, 0)])
 
 
 @each_refusal
