@@ -330,6 +330,25 @@ def test_rule_110_a_backup_reads_again_if_the_leader_has_changed():
     assert outcome_of(a_lease_lapses_and_the_next_leader_has_not_compacted) == ([], KEPT)
 
 
+async def a_topic_becomes_compacted(s):
+    """Its only key gets a later value, and compaction removes the first one before the backup has read it."""
+    s.patch(policy, "PAUSE_MS", 200)
+    await s.admin.create_topic(STATE, config={"min_insync_replicas": 1}, assignments=[[EXPOSED]])
+    await s.append(STATE, KEPT[0])
+
+    async def compact():
+        await s.append(STATE, KEPT[0])
+        await s.admin.alter_topic(STATE, {"cleanup_policy": "compact", "min_dirty_ratio": 0})
+        await s.script.until(lambda: s.script.log(0, STATE).shell.log.state.record_count == 1)
+
+    s.before(TopicSaver, "save", compact)
+    return await s.back_up(STATE)
+
+
+def test_a_topic_that_becomes_compacted_during_a_backup_keeps_its_keys():
+    assert outcome_of(a_topic_becomes_compacted) == ([], KEPT[:1])
+
+
 async def consume_misses_a_tombstone(s):
     """Return the keys that `consume --exit-at-end` prints, and its warnings."""
     await s.delete_a_key([EXPOSED])

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.client.backup.formats import tier_format
 from penstock.client.backup.formats.tier_format import TierObjectName
 from penstock.client.backup.plans.backup_plan import DAY_MS
 from penstock.client.backup.tiers.tier_job import index_object
@@ -57,6 +58,24 @@ async def test_retention_waits_for_an_index_that_it_cannot_read(tmp_path):
     root = world.partition.tier.pointer.index
     refuse(world.repository, lambda name: ".index." in name and name != root)
     assert await world.expire() == 0
+
+
+async def test_a_search_by_time_finds_the_first_record_that_is_late_enough(tmp_path, monkeypatch):
+    """A trim by time deletes all before it. The times are out of order, and the start lies within a segment."""
+    monkeypatch.setattr(tier_format, "BLOCK_BYTES", 1)
+    world, start, times = World(tmp_path), 1, [9, 1, 2, 4, 3, 1, 6, 2, 5, 8, 7, 3]
+    for first in range(0, len(times), 3):
+        for time_ms in times[first : first + 3]:
+            write_at(world, "a", time_ms)
+        world.elect(world.copy_of_log())  # a segment for each leader epoch
+    for _ in range(2):  # they leave their pack, and get a tree of indexes
+        await world.save()
+        world.time_ms += DAY_MS
+    await world.free_disk()
+    await world.trim(start)
+    for time_ms in [*range(1, 10)] * 2:  # the second answer is remembered
+        expected = next(((at, one) for at, one in enumerate(times) if at >= start and one >= time_ms), None)
+        assert await world.partition.tier.find(start, len(times), time_ms) == expected
 
 
 async def test_a_search_by_time_does_not_pass_records_that_the_tier_lacks(tmp_path):

@@ -107,19 +107,21 @@ async def test_a_run_that_may_skip_what_is_missing_keeps_it(tmp_path, scene, ref
         assert await world.values() == ["a", "b"], world.refused
 
 
-@pytest.mark.parametrize("reads", range(2, 10, 2))
-async def test_an_index_that_comes_back_during_a_run_is_not_given_up(tmp_path, reads):
-    world, numbers = await with_index(tmp_path), count()
-    index = world.partition.tier.pointer.index
-    end = refuse(
-        world.repository, lambda name: name in {index, spare_of(index)} and next(numbers) < reads, DiskReadError
-    )
-    await world.save(skips_missing=True)
-    end()
-    await world.save()
-    await world.prune()
-    world.elect(world.copy_of_log())
-    assert await world.values() == ["a"]
+async def test_an_index_that_comes_back_at_any_read_of_a_run_is_not_given_up(tmp_path):
+    for reads in count(2, 2):  # each attempt reads both copies
+        world, numbers = await with_index(tmp_path / str(reads)), count()
+        index = world.partition.tier.pointer.index
+
+        def is_refused(name, index=index, numbers=numbers, reads=reads):
+            return name in {index, spare_of(index)} and next(numbers) < reads
+
+        end = refuse(world.repository, is_refused, DiskReadError)
+        await world.save(skips_missing=True)
+        end()
+        world.elect(world.copy_of_log())
+        assert await world.values() == ["a"]
+        if next(numbers) <= reads:
+            break
 
 
 @each_refusal
