@@ -40,6 +40,11 @@ def test_a_conflict_is_refused_and_a_later_restore_revives_no_user():
     assert facts["restores into a cluster that has deleted its users"]
 
 
+@pytest.mark.parametrize("scene", ["pruned while copied", "pruned while attached"])
+def test_a_restore_is_whole_although_the_second_clusters_service_prunes(scene):
+    assert facts_of(scene)["prunings beside a restore"]
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("scene", scenes.SCENES)
 def test_a_scene_ends_well(scene):

@@ -6,7 +6,7 @@ programs of `programs`. Their faults and operations are mixed.
 
 Half of the clusters are lost under load. The others heal first, and must pass the checks of all their parts. Then a
 backup is restored, by copying or by attaching, or a mirror is promoted. The second cluster has faults too, and may have
-topics, groups, schemas and users of its own.
+topics, groups, schemas and users of its own, and a backup service that prunes the location beside the restore.
 
 The programs then work off all inputs. After a restore point or a planned switch, their outputs and totals must be
 exact. Otherwise they may have repeated work, and must have skipped none.

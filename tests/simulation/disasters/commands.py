@@ -6,6 +6,8 @@ import contextlib
 from penstock.client import Acl, AclFilter, Consumer, Producer, TopicExistsError, TopicPartition, UnknownTopicError
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.create.backup_job import BackupJob
+from penstock.client.backup.create.backup_run import back_up
+from penstock.client.backup.create.prune_job import KeptBackups
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
@@ -155,6 +157,23 @@ class TakingOver(Command):
         return await job.run((), takes_over=True)
 
 
+class Saving(Command):
+    """`backup create --every … --keep 1`, at the second cluster."""
+
+    began = None
+
+    async def work(self):
+        while True:
+            await self.attempt()
+            await asyncio.sleep(self.rng.uniform(0.02, 0.2))
+
+    async def command(self, admin):
+        job = BackupJob(admin, self.repository(), ByteRateLimiter(None), LoopClock(self.loop).monotonic_ms)
+        await back_up(job, job.run(()), KeptBackups(1), on_made=lambda _: None, on_failed=lambda: None)
+        is_restoring = any(one.config.restoring for one in await admin.list_topics())
+        self.world.checks.count("prunings beside a restore" if is_restoring else "prunings at the second cluster")
+
+
 class RestoreCommand(Command):
     def job(self, admin):
         return RestoreJob(admin, self.repository(), ByteRateLimiter(None), LoopClock(self.loop).monotonic_ms)
@@ -200,16 +219,28 @@ class Restoring(RestoreCommand):
             skips_existing=has_some,
             forces_access=self.world.traits.asks_for_users,
         )
+        if self.world.has_service:  # it has time to prune before a tier is attached, and before a topic is opened
+            admin.attach_tier = self._late(admin.attach_tier, 1.5)
+            admin.alter_topic = self._late(admin.alter_topic, 0.3)
         job = self.job(admin)
         # Only the objects of tiers are read back, and the loss may have kept a run from withdrawing a late manifest.
         names = () if any(one.kind == TEARS for one in self.world.plan) else await self.repository().names()
-        earlier = [name for name in names if name not in self.world.backup_part.late]
-        name = self._name or self.rng.choice([None, None, *earlier])
+        earlier = sorted((self.world.backup_part.saved.keys() - self.world.backup_part.late).intersection(names))
+        # A cluster that has saved topics of its own gets that backup by default.
+        must_name = self.world.traits.is_second_in_use and self.world.has_service
+        name = self._name or self.rng.choice(earlier if must_name else [None, None, *earlier])
         manifest = await job.find_backup(name, options, validate_only=False)
         self._name = manifest.name
         await job.run(manifest, options, validate_only=False)
         self.trace("restored", manifest.name, job.result.notes)
         return manifest
+
+    def _late(self, call, most_s):
+        async def later(*arguments, **options):
+            await asyncio.sleep(most_s * self.rng.random())
+            return await call(*arguments, **options)
+
+        return later
 
 
 # ---- the mirror

@@ -6,7 +6,7 @@ from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.create.log_saver import LogSaver
 from penstock.client.backup.create.restore_point import RestorePointFinder
 from penstock.client.backup.formats.log_end import LogEnd
-from penstock.client.backup.plans import backup_plan
+from penstock.client.backup.plans import backup_plan, expiry
 from penstock.client.backup.plans.cluster_history import ClusterHistory
 from penstock.client.backup.restore import metadata_restore, restore_job
 from penstock.client.backup.restore.metadata_restore import MetadataRestore
@@ -189,6 +189,22 @@ MUTANTS = [
         ),
         "dead letters",
         SKIPS,
+    ),
+    _mutant(
+        100,
+        "pruning passes an attach",
+        "the index that a restore has written is deleted before it is attached",
+        Edit(backup_plan, "unneeded_in_tiers", "if cluster.is_attaching if", "if False if"),
+        "pruned while attached",
+        ("liveness", "Kept"),
+    ),
+    _mutant(
+        118,
+        "a new cluster replaces all backups",
+        "the service of an empty cluster deletes the backups of the lost one",
+        Edit(expiry, "expiry", "if one.name not in staying]", "if one is not ordered[-1]]"),
+        "pruned while copied",
+        ("TopicsStaySaved",),
     ),
     _mutant(
         "state",

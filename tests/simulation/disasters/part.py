@@ -26,9 +26,11 @@ from tests.simulation.disasters.plan import (
     RECOVERY_FAULTS_S,
     SAME_TOPIC,
     SECOND,
+    SERVICE,
     second_options_of,
 )
 from tests.simulation.disasters.programs import ORDERS, PARCELS, STAGES, programs_of
+from tests.simulation.disasters.pruning import PruningAudit
 from tests.simulation.disasters.watched import WatchedBackups
 from tests.simulation.mirror.sites.world import OtherSite
 from tests.simulation.mirror.world import SMALL
@@ -61,8 +63,8 @@ class DisasterPlatform(LocationPlatform):
 class SecondSite(OtherSite):
     """The invariants of replication and consensus watch it too."""
 
-    def __init__(self, world, options):
-        super().__init__(world, options, "second", cleanup_invariants=())
+    def __init__(self, world, options, cluster_id):
+        super().__init__(world, options, cluster_id, cleanup_invariants=())
         self.parts = [TrueClocks()]
         self.parts[0].join(self)
 
@@ -91,7 +93,10 @@ class Disaster(Part):
         self.audit, self.backup_part = Audit(self), self.part(Backups)
         self.checks._on_extended.append(self.audit.on_extended)
         self.backup_part.checks_of_backups.append(self._check_backup)
-        self.second = SecondSite(world, second_options_of(self.traits))
+        self.has_service = any(one.kind == SERVICE for one in self.plan)
+        """Then the second cluster has the name of the first, or the location would refuse its backups."""
+        cluster_id = world.cluster_id if self.has_service else "second"
+        self.second = SecondSite(world, second_options_of(self.traits), cluster_id)
         for machine in self.second.machines.values():
             for part in (*self.second.parts, self.backup_part, self):
                 part.equip(machine)
@@ -100,6 +105,8 @@ class Disaster(Part):
         self._processes, self._operations, self.mirrors = [], [], []
         self.programs = self._programs_at(self.world)
         self._has_harmed = bool(self.options.slow_share or self.traits.unknown_calls)
+        self._service = None
+        """The backup service of the second cluster."""
         self._residents = None
         """What the second cluster has of its own."""
 
@@ -249,6 +256,8 @@ class Disaster(Part):
         for action in (one for one in self.plan if one.who == SECOND):
             if action.kind == "kill_recovery":
                 self.scheduler.after(action.time, command.crash_and_restart, 0.3 * action.value)
+            elif action.kind == SERVICE:
+                self.scheduler.after(action.time, self._start_service)
             else:
                 there = replace(action, node=nodes[action.node % len(nodes)], who="")
                 self.scheduler.after(action.time, self.second.faults.perform, there)
@@ -257,6 +266,10 @@ class Disaster(Part):
         result = self._result_of(command)
         self._await(self.second.checks.converged, "not converged")
         return result
+
+    def _start_service(self):
+        self.location.watchers.append(PruningAudit(self).on_change)
+        self._service = self._begin(commands.Saving, self.second)
 
     def _restore(self):
         if self._lacks_backup():
@@ -328,6 +341,8 @@ class Disaster(Part):
             audit.check_kept("what the cluster had", self._residents, final)
             audit.check_positions("what the cluster had", self._residents, final, [commands.RESIDENT.name])
             audit.check_users([commands.RESIDENT.name], image)
+        if self._service is not None:
+            self._service.halt()
         if self.traits.restores_again:
             self._restore_again()
         else:

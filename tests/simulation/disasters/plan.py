@@ -60,6 +60,8 @@ AT_RECOVERY = {"bounce": 3, "pause": 1, "slow_disk": 2, "kill_recovery": 3}
 SECOND = "second"
 """The `who` of a fault of the recovery. Its time counts from when that begins."""
 RECOVERY_FAULTS_S = 0.8
+SERVICE = "start_service"
+"""A backup service begins at the second cluster, and prunes the location while the restore reads it."""
 
 
 @dataclass(frozen=True)
@@ -178,4 +180,8 @@ def plan_of(seed, traits=None):
         actions += draw(AT_BACKUPS, (0.3, 0.8))
         actions += draw(AT_RECOVERY, (0.1, 2.5), RECOVERY_FAULTS_S, SECOND)
         actions += draw(AT_RECOVERY, (0.1, 8.0), RECOVERY_FAULTS_S / 4, SECOND)  # a restore without faults is quick
+    service_rng = random.Random(f"{seed} second service")
+    is_plain = not (traits.has_mirror or traits.restores_again or any(one.kind == TEARS for one in actions))
+    if is_plain and service_rng.random() < 0.5:
+        actions.append(Action(round(0.1 * service_rng.random(), 4), SERVICE, who=SECOND))
     return tuple(sorted(actions, key=lambda action: (action.who == SECOND, action.time)))

@@ -16,6 +16,7 @@ from tests.simulation.disasters.plan import (
     PLANNED,
     SAME_TOPIC,
     SECOND,
+    SERVICE,
     Traits,
 )
 
@@ -26,6 +27,7 @@ SLOW_DISK = Action(0.09, "slow_disk", who=SECOND, value=0.5)
 """A restore is creating its topics."""
 KILL = Action(0.45, "kill_recovery", who=SECOND)
 """The restore waits for the slow disk to take its first batches."""
+PRUNING = Action(0.0, SERVICE, who=SECOND)
 
 
 def _scene(features, *plan, **traits):
@@ -56,6 +58,8 @@ SCENES = {
     "same topic": _scene("users", is_second_in_use=True, conflict=SAME_TOPIC, restores_again=True, seconds=1.5),
     "other schema": _scene("schemas", is_second_in_use=True, conflict=OTHER_SCHEMA, seconds=1.5),
     "killed restore": _scene("copies", SLOW_DISK, KILL, seconds=1.0),
+    "pruned while copied": _scene("copies", PRUNING, KILL, seconds=1.0),
+    "pruned while attached": _scene("copies, tiers", PRUNING, KILL, recovery=ATTACH, seconds=1.0),
 }
 
 
