@@ -47,10 +47,8 @@ async def join(request: JoinGroupRequest, context: RequestContext, *, is_member:
 
     Raises GROUP_NOT_EMPTY if the server assigns to the group's members, and the errors of the group's coordinator.
     """
-    coordinator = coordinator_at(context, request.group_id)
     _check_present(request, context)
-    await coordinator.membership.ensure_group(request.group_id)
-    coordinator.membership.act(request.group_id, lambda core, _: core.on_client_assigned_join())
+    await _prepare_group(request.group_id, context)
     answer = await _join(_join_request(request, context, is_member=is_member), request.group_id, context)
     if not isinstance(answer, JoinGroupResult):
         return refused(
@@ -70,6 +68,13 @@ async def join(request: JoinGroupRequest, context: RequestContext, *, is_member:
     )
 
 
+async def _prepare_group(group_id: str, context: RequestContext) -> None:
+    """Create the group if it does not exist. Raise if it has members of the other kind, or is being deleted."""
+    membership = coordinator_at(context, group_id).membership
+    await membership.ensure_group(group_id)
+    membership.act(group_id, lambda core, _: core.on_client_assigned_join())
+
+
 async def _join(request: ClassicJoinRequest, group_id: str, context: RequestContext) -> Answer:
     """Let a member join. As in other groups, it waits while a running member has the same instance_id."""
     deadline = loop_s() + INSTANCE_WAIT_S
@@ -86,6 +91,8 @@ async def _join(request: ClassicJoinRequest, group_id: str, context: RequestCont
         ):
             return answer
         await coordinator.membership.wait_for_change(RETRY_S)
+        if not coordinator_at(context, group_id).client_assigned.has_members(group_id):
+            await _prepare_group(group_id, context)  # an empty group may have been deleted or taken meanwhile
 
 
 def _may_keep_assignment(request: ClassicJoinRequest, group_id: str, context: RequestContext) -> bool:

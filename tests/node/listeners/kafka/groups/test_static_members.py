@@ -129,6 +129,26 @@ async def test_a_group_without_a_leader_gets_its_new_partitions(stand):
     assert await group.beat() == ErrorCode.REBALANCE_IN_PROGRESS
 
 
+async def test_a_waiting_member_does_not_join_consumers_of_the_other_kind_that_came_meanwhile(stand):
+    successor, consumer = connect(stand, 2), connect(stand, 3)
+    group = OwnAssignor(stand)
+    for client in (successor, consumer):
+        client._services.groups.coordinators.find(GROUP).client_assigned = group.groups
+    former = await group.join()
+    await group.sync(range(4))
+    protocols = [RANGE._replace(name="own", metadata=write_subscription(["t"], {}))]
+    waiting = asyncio.create_task(successor.ask(join_group, STATIC._replace(protocols=protocols)))
+    await turns()
+    assert not waiting.done()
+
+    group.groups.leave(GROUP, former.member_id)
+    await consumer.ask(consumer_group_heartbeat, BEAT._replace(member_id="consumer"), 1)
+    await until(lambda: waiting.done() or group.groups.count(GROUP))
+
+    assert (list(stand.world.image.groups[GROUP].members), group.groups.count(GROUP)) == (["consumer"], 0)
+    assert (await waiting).error_code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+
 async def commit(client, joined):
     async def store(request, **_):
         return pb.CommitOffsetsResponse(results=[pb.OffsetCommitResult()])
