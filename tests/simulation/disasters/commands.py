@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from functools import partial
 
 from penstock.client import Acl, AclFilter, Consumer, Producer, TopicExistsError, TopicPartition, UnknownTopicError
 from penstock.client.backup.calls.cluster import BackupAdmin
@@ -9,6 +10,7 @@ from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.create.backup_run import back_up
 from penstock.client.backup.create.prune_job import KeptBackups
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.locations.leases import reading_chosen
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client.errors import InvalidRequestError
@@ -228,10 +230,17 @@ class Restoring(RestoreCommand):
         earlier = sorted((self.world.backup_part.saved.keys() - self.world.backup_part.late).intersection(names))
         # A cluster that has saved topics of its own gets that backup by default.
         must_name = self.world.traits.is_second_in_use and self.world.has_service
+        if self.world.has_service and self._name not in names:  # it was pruned between two attempts that began nothing
+            self._name = None
         name = self._name or self.rng.choice(earlier if must_name else [None, None, *earlier])
-        manifest = await job.find_backup(name, options, validate_only=False)
-        self._name = manifest.name
-        await job.run(manifest, options, validate_only=False)
+        choose = partial(job.find_backup, name, options, validate_only=False)
+        async with (
+            reading_chosen(self.repository(), choose)
+            if self.world.has_service
+            else contextlib.nullcontext(await choose())
+        ) as manifest:
+            self._name = manifest.name
+            await job.run(manifest, options, validate_only=False)
         self.trace("restored", manifest.name, job.result.notes)
         return manifest
 
