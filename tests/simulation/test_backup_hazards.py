@@ -13,10 +13,11 @@ import pytest
 
 from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition
 from penstock.client.backup.calls import cluster
+from penstock.client.backup.calls.leaders import BackupLeaders
 from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.create.log_saver import LogSaver
 from penstock.client.backup.create.progress import PacedLogReader
-from penstock.client.backup.create.restore_point import RestorePointFinder
+from penstock.client.backup.create.restore_point import OLDER_NODES, RestorePointFinder
 from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.errors import DamagedObjectError
 from penstock.client.backup.formats.backup_format import batches_in
@@ -26,9 +27,11 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.consumer.compaction_progress import CompactionProgress
+from penstock.client.network.failures import UnknownCallError
 from penstock.node.partitions import compaction_bounds
 from penstock.node.partitions.cleanup import policy
 from penstock.protocol.payload import check_payload
+from penstock.protocol.reasons import Reason
 from penstock.storage import LogBatch
 from tests.mutation import SourceMutant
 from tests.simulation.cluster.checks import records_of
@@ -294,6 +297,19 @@ def test_rule_108_the_next_backup_reuses_no_records_that_were_replaced():
     assert outcome_of(an_unclean_election_replaces_saved_records) == ([], both, both)
 
 
+async def an_unclean_election_replaces_records_of_a_trimmed_segment(s):
+    await s.open_accounts(min_insync_replicas=1, unclean_leader_election=True)
+    await write_two_debits_to_the_leader_alone(s)
+    await s.back_up(DEBITS)
+    await replace_them_by_a_transfer(s, b"second")
+    await s.admin.trim_topic(DEBITS, {0: 2})
+    return await s.back_up(DEBITS)
+
+
+def test_a_segment_that_is_read_again_after_a_trim_has_no_records_that_were_replaced():
+    assert outcome_of(an_unclean_election_replaces_records_of_a_trimmed_segment) == ([], [b"second"])
+
+
 # ---- rule 110
 
 
@@ -330,23 +346,55 @@ def test_rule_110_a_backup_reads_again_if_the_leader_has_changed():
     assert outcome_of(a_lease_lapses_and_the_next_leader_has_not_compacted) == ([], KEPT)
 
 
+async def compact_the_only_key(s):
+    """It gets a later value, and compaction removes the first one before the backup has read it."""
+    await s.append(STATE, KEPT[0])
+    await s.admin.alter_topic(STATE, {"cleanup_policy": "compact", "min_dirty_ratio": 0})
+    await s.script.until(lambda: s.script.log(0, STATE).shell.log.state.record_count == 1)
+
+
 async def a_topic_becomes_compacted(s):
-    """Its only key gets a later value, and compaction removes the first one before the backup has read it."""
     s.patch(policy, "PAUSE_MS", 200)
     await s.admin.create_topic(STATE, config={"min_insync_replicas": 1}, assignments=[[EXPOSED]])
     await s.append(STATE, KEPT[0])
-
-    async def compact():
-        await s.append(STATE, KEPT[0])
-        await s.admin.alter_topic(STATE, {"cleanup_policy": "compact", "min_dirty_ratio": 0})
-        await s.script.until(lambda: s.script.log(0, STATE).shell.log.state.record_count == 1)
-
-    s.before(TopicSaver, "save", compact)
+    s.before(TopicSaver, "save", partial(compact_the_only_key, s))
     return await s.back_up(STATE)
 
 
 def test_a_topic_that_becomes_compacted_during_a_backup_keeps_its_keys():
     assert outcome_of(a_topic_becomes_compacted) == ([], KEPT[:1])
+
+
+async def a_topic_is_compacted_for_a_while(s):
+    s.patch(policy, "PAUSE_MS", 200)
+    await s.admin.create_topic(STATE, config={"min_insync_replicas": 1}, assignments=[[EXPOSED]])
+    await s.append(STATE, KEPT[0])
+
+    async def compact():
+        await compact_the_only_key(s)
+        await s.admin.alter_topic(STATE, {"cleanup_policy": "delete"})
+
+    s.before(TopicSaver, "save", compact)
+    return await s.back_up(STATE)
+
+
+def test_a_topic_that_is_compacted_for_a_while_during_a_backup_keeps_its_keys():
+    assert outcome_of(a_topic_is_compacted_for_a_while) == ([], KEPT[:1])
+
+
+async def an_older_node_compacts_past_the_end(s):
+    """It knows no restore points, so it takes no lease and does not tell how far it has compacted."""
+    s.patch(policy, "PAUSE_MS", 200)
+    s.patch(BackupLeaders, "call", mock.AsyncMock(side_effect=UnknownCallError(Reason.UNSUPPORTED, "unknown")))
+    config = {"cleanup_policy": "compact", "min_insync_replicas": 1}
+    await s.admin.create_topic(STATE, config=config, assignments=[[EXPOSED]])
+    await s.append(STATE, KEPT[0])
+    s.before(TopicSaver, "save", partial(compact_the_only_key, s))
+    return await s.back_up(STATE)
+
+
+def test_a_backup_of_an_older_node_catches_up_with_compaction():
+    assert outcome_of(an_older_node_compacts_past_the_end) == ([OLDER_NODES], KEPT[:1])
 
 
 async def consume_misses_a_tombstone(s):

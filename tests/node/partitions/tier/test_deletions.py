@@ -91,6 +91,25 @@ async def test_a_search_by_time_does_not_pass_records_that_the_tier_lacks(tmp_pa
         await world.partition.find_timestamp(world.time_ms, None, COMMITTED)
 
 
+async def test_a_search_by_time_does_not_pass_records_before_the_first_segment(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    short = world.copy_of_log()
+    for value in "bc":
+        write_at(world, value, world.time_ms)
+        world.elect(world.copy_of_log())  # a segment for each leader epoch
+    await world.save()
+    await world.free_disk()
+    freed = world.copy_of_log()
+    await world.trim(2)
+    await world.save()
+    world.elect(short)
+    await world.trim(1)  # the pointer's start falls, since this log ends before it
+    world.elect(freed)
+    with pytest.raises(PenstockError, match="do not continue each other"):
+        await world.partition.find_timestamp(world.time_ms, None, COMMITTED)
+
+
 async def test_no_record_leaves_the_disks_for_an_index_that_the_pointer_has_lost(tmp_path):
     world = World(tmp_path)
     world.write("a")

@@ -1,12 +1,15 @@
 """Readers of a location whose backups are replaced between any two of their requests (rule 116)."""
 
 import itertools
+from unittest import mock
 
 import pytest
 
+from penstock.client.backup.errors import BackupError
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.restore.backup_reader import BackupReader
 from penstock.client.backup.restore.verify_job import VerifyJob
+from tests.client.backup.restore.test_restoring import MemoryCluster, restored
 from tests.node.partitions.tier.test_catalogs import aged, in_small, read_backup, run_with  # noqa: F401  a fixture
 
 pytestmark = pytest.mark.long
@@ -43,6 +46,25 @@ async def test_a_reader_goes_on_although_the_successor_of_its_backup_is_pruned_t
     for _ in range(8):
         await run_with(world, 100)
     assert [one async for some in read_backup(reader, manifest) for one in some] == [*range(RUNS)]
+
+
+async def test_a_restore_without_a_hold_names_and_trims_what_is_deleted_meanwhile(tmp_path):
+    world, cluster = await aged(tmp_path, RUNS), MemoryCluster()
+    repository, create_topic = BackupRepository(world.repository.address), cluster.create_topic
+    repository.store.write = mock.AsyncMock(side_effect=BackupError("AccessDenied"))
+    cluster.trim_topic = mock.AsyncMock(return_value=[])
+
+    async def create_late(*arguments, validate_only):
+        if not validate_only:
+            await world.trim(5)
+            await run_with(world, RUNS)
+        await create_topic(*arguments, validate_only=validate_only)
+
+    cluster.create_topic = create_late
+    result = await restored(cluster, repository)
+    cluster.trim_topic.assert_awaited_once_with("t", {0: 5})
+    assert cluster.offsets("t") == [*range(5, RUNS)]
+    assert "offsets 0 to 4: deleted from the location while the restore ran" in result.notes[-1]
 
 
 @pytest.mark.parametrize(("part", "read"), [(".json", 3), ("shared.18.index", 1)])
