@@ -5,7 +5,7 @@ import pytest
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.core_driver import SESSION_MS, CoreDriver, commit_reasons
-from tests.node.coordinators.group.membership.metadata import parts
+from tests.node.coordinators.group.membership.metadata import create, parts
 
 
 def test_a_static_member_that_comes_back_gets_what_it_had_and_nobody_moves() -> None:
@@ -126,3 +126,16 @@ def test_a_successor_gets_partitions_although_a_rebalance_has_left_its_predecess
     driver.join("b", instance_id="i")
     driver.pass_time(SESSION_MS, "other")
     assert len(driver.owned("b")) == (2 if topic_of_other == "t" else 4)
+
+
+def test_a_successor_gets_a_topic_that_was_created_while_its_predecessor_was_being_removed() -> None:
+    driver = CoreDriver(t=4)
+    driver.join("a", instance_id="i", pattern="t.*", max_poll_interval_ms=2_000)
+    driver.joined("other")
+    driver.pass_time(3_000, "a", "other")  # it hangs, and is removed at the end of its session
+    create(driver.world, "t2", 2)
+    driver.show()
+    driver.settle()
+    driver.join("b", instance_id="i", pattern="t.*")
+    driver.pass_time(SESSION_MS, "other")
+    assert parts("t2", 0, 1) <= driver.owned("b")
