@@ -193,7 +193,8 @@ def _assign_targets(decision: RebalanceDecision) -> None:
     staying = {
         member_id: member for member_id, member in decision.members.items() if _gets_partitions(decision, member)
     }
-    if facts.topics_changed and not decision.must_reassign:
+    # A successor may subscribe to topics that were passed over while its predecessor was being removed.
+    if (facts.topics_changed or decision.removed) and not decision.must_reassign:
         causes = topic_change_causes(decision.members, staying, facts.catalog, facts.former_names)
         decision.causes += causes
         decision.must_reassign = bool(causes)
