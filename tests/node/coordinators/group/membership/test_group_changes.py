@@ -8,8 +8,9 @@ from penstock.node.coordinators.group.membership.join_request import GroupLimits
 from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.records import decode_image, encode_image
 from tests.node.coordinators.group.membership.core_driver import CoreDriver, commit_reasons, reason_of
-from tests.node.coordinators.group.membership.metadata import LIMITS, alter, membership_request, parts
+from tests.node.coordinators.group.membership.metadata import GROUP, LIMITS, alter, membership_request, parts
 
 
 def test_a_change_of_unknown_fate_is_decided_again_and_the_late_one_does_no_harm() -> None:
@@ -110,7 +111,8 @@ def test_a_group_with_members_is_not_deleted_nor_one_that_somebody_joins_meanwhi
 
 
 @pytest.mark.parametrize("event", ["join", "client-assigned join", "refusal"])
-def test_a_deletion_of_unknown_outcome_is_not_called_off(event: str) -> None:
+@pytest.mark.parametrize("gets_snapshot", [False, True], ids=["at once", "after a snapshot"])
+def test_a_deletion_of_unknown_outcome_is_not_called_off(event: str, gets_snapshot: bool) -> None:
     """Its caller would be told that the group stays, and commits would be taken for a group that then goes."""
     driver = CoreDriver(t=2)
     driver.core.ensure_exists()
@@ -119,6 +121,8 @@ def test_a_deletion_of_unknown_outcome_is_not_called_off(event: str) -> None:
     late = driver.decide()
     driver.core.on_answer(None, driver.now_ms)
     driver.now_ms += 1_000
+    if gets_snapshot:  # it has the same group as a new object
+        driver.core.on_group(decode_image(encode_image(driver.world.image)).groups[GROUP], driver.now_ms)
     if event == "join":
         driver.join("a")
     elif event == "client-assigned join":
