@@ -536,7 +536,8 @@ class ConsumerGroupCore:
         old_group, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
         self._owners = None
         self._change.on_group()
-        self._sent_deletions = 0  # they name the former group_epoch
+        if self.group.group_epoch != old_group.group_epoch:  # a snapshot brings unchanged groups too
+            self._sent_deletions = 0  # they name the former group_epoch
         self.is_dirty = True
         if self.exists:
             self._must_exist = False
