@@ -31,9 +31,9 @@ def _mutant(name, rule, shows, patches=(), *, world=GroupWorld, first_seed=0):
     return Mutant(name, rule, name, patches, worlds=worlds, budget=150, first_seed=first_seed, shows=shows)
 
 
-def _short_lived(name, shows, edit, *, first_seed):
-    worlds = raised(short_lived.run)
-    return Mutant(name, "-", name, (Edit(*edit),), worlds=worlds, budget=150, first_seed=first_seed, shows=(shows,))
+def _short_lived(name, shows, *edits, first_seed):
+    worlds, changes = raised(short_lived.run), tuple(Edit(*edit) for edit in edits)
+    return Mutant(name, "-", name, changes, worlds=worlds, budget=150, first_seed=first_seed, shows=(shows,))
 
 
 # ---- the bugs
@@ -211,6 +211,7 @@ MUTANTS = (
         "an empty target is taken over",
         "I7",
         (deciding, "_add_members", "not predecessor.target", "False"),
+        (deciding, "_assign_targets", "decision.removed", "False"),  # this also finds the topics that nobody reads
         first_seed=828,
     ),
 )
