@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable
 from contextlib import suppress
@@ -225,8 +226,12 @@ def test_flower_shows_workers_and_tasks(make_site: MakeSite) -> None:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def ask(path: str) -> Any:
-        with suppress(OSError), opener.open(f"http://127.0.0.1:{port}/{path}", timeout=PATIENCE_S) as answer:
-            return json.load(answer)
+        with suppress(OSError):
+            try:
+                with opener.open(f"http://127.0.0.1:{port}/{path}", timeout=PATIENCE_S) as answer:
+                    return json.load(answer)
+            except urllib.error.HTTPError as refusal:
+                refusal.close()
         return {}
 
     site.start("a", options="--pool prefork --task-events")
