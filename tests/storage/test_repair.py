@@ -115,6 +115,29 @@ async def test_a_cut_opens_a_transaction_again_although_the_next_one_was_given_u
     assert (own.records(), own.log.open_transactions()) == ({}, [])
 
 
+@pytest.mark.parametrize("step", ["cut", "compact"])
+async def test_a_marker_that_was_put_after_its_producers_next_batch_is_undone(
+    make: Make, step: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Offsets 3 to 5 are one block. So the lost marker is put at 5, and the undo data at 6 names a batch before it."""
+
+    def data(at: int, epoch: int, sequence: int) -> LogBatch:
+        return batch(at, value=bytes(200), stamp=ProducerStamp(PRODUCER, epoch, sequence), transactional=True)
+
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", 3)
+    batches = [data(0, 0, 0), data(1, 0, 1), data(2, 0, 2), ended(3, PRODUCER, committed=True), data(4, 1, 0)]
+    batches += [batch(5), data(6, 1, 1), ended(7, PRODUCER, 1, committed=True)]
+    own = make(batches, committed=3, damaged=[1])
+    assert await own.give_up([]) == [(3, 6)]
+    if step == "cut":
+        done(own.store, Truncate(own.log, 1, 3))
+        append(own.store, own.log, *batches[3:], epoch=1)
+    else:
+        compact(own.store, own.log, 0)
+    assert sorted(own.records()) == ([0, 1, 2, 4, 5, 6] if step == "cut" else [0, 1, 2, 6])
+    assert own.log.open_transactions() == []
+
+
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_log_that_gave_records_up_is_cut_anywhere_and_filled_again(make: Make, seed: int) -> None:
     rng = random.Random(seed)
