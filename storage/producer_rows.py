@@ -42,10 +42,10 @@ def state_before(
     transaction is open again, and needs its producer.
 
     Where a repair has rewritten the log, the state may have later batches that were given up (rule 77). Nothing undoes
-    those, so they are left out here.
+    those, so they are left out here. A marker that was made for a lost one may even follow them.
     """
     if state is not None and base_offset < row.rewritten_end:
-        state = _below(state, head.last_offset + 1)
+        state = None if head.header.control else _below(state, head.last_offset + 1)
     if head.header.control and (state is None or not state.batches):
         return layout.unpack_marker_undo(head.undo)[0]
     if state is None:
