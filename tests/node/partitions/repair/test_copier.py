@@ -37,6 +37,7 @@ from penstock.storage import (
     StorageError,
     StoreFullError,
     Truncate,
+    blocks,
     compaction,
     repair,
 )
@@ -377,9 +378,10 @@ async def test_what_is_given_up_leaves_no_transaction_open_in_a_replica_that_is_
         check_integrity(replica.store)
 
 
+@pytest.mark.parametrize("block_batches", [6, 3])
 @pytest.mark.parametrize("is_first_committed", [True, False])
 async def test_a_lost_marker_is_put_before_the_next_transaction_of_its_producer(
-    make: Make, is_first_committed: bool
+    make: Make, is_first_committed: bool, block_batches: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The markers at 2 and 4 are lost. Either offset would do for producer 1, but producer 2 goes on between them."""
 
@@ -392,10 +394,12 @@ async def test_a_lost_marker_is_put_before_the_next_transaction_of_its_producer(
 
     batches = [data(0, 1, 0), data(1, 2, 0), end(2, 2, 0, committed=True), data(3, 2, 1)]
     batches += [end(4, 1, 0, committed=is_first_committed), end(5, 2, 1, committed=False)]
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", block_batches)
     own, other = make(batches), make(batches)
-    own.flip(own.blocks()[0], in_heads=True)
+    for block in own.blocks():
+        own.flip(block, in_heads=True)
     for lost in batches[2::2]:
-        other.flip(other.blocks()[0], in_heads=False, at=lost)
+        other.flip(other.blocks()[lost.base_offset // block_batches], in_heads=False, at=lost)
     assert await own.give_up([other]) == [(2, 3), (4, 5)]
     for replica in (own, make(own.batches())):
         assert (sorted(replica.records()), replica.log.open_transactions()) == ([0, 1][not is_first_committed :], [])
