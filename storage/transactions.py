@@ -85,13 +85,19 @@ def is_aborted(rows: ChecksummedRows, data: int, producer_id: int, base_offset: 
 
     Raises DamagedStoreError.
     """
-    key = layout.marker_key(data, producer_id, base_offset)
+    first_offset = next_aborted(rows, data, producer_id, base_offset)
+    return None if first_offset is None else first_offset <= base_offset
+
+
+def next_aborted(rows: ChecksummedRows, data: int, producer_id: int, offset: int) -> int | None:
+    """Return where the transaction of a producer's next stored abort began, if any. Raises DamagedStoreError."""
+    key = layout.marker_key(data, producer_id, offset)
     row, known = (next(islice(rows.scan(space, key), 1), None) for space in layout.TRANSACTION_DATABASES)
     if (row and row[0]) != (known and known[0]):
         raise layout.damaged(f"the row of an aborted transaction after key {key.hex()} is missing")
     if row is None or row[0][:_PREFIX] != key[:_PREFIX]:
         return None
-    return bool(layout.U64.unpack(layout.unseal(*row))[0] <= base_offset)
+    return int(layout.U64.unpack(layout.unseal(*row))[0])
 
 
 def ended_by(marker: BatchHeader, before: ProducerState | None) -> TransactionEnd | None:

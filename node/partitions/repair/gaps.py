@@ -17,6 +17,7 @@ from penstock.storage.compaction import MAX_SPAN
 from penstock.storage.layout import BatchHead, pack_marker_undo
 from penstock.storage.repair import aborts_in
 from penstock.storage.snapshots import LogSnapshot
+from penstock.storage.transactions import next_aborted
 from penstock.storage.writes import CopiedBatch
 
 HEADS_AT_ONCE = 10_000
@@ -94,7 +95,7 @@ class GapFiller:
                 markers[at] = CopiedBatch(batch, pack_marker_undo(None, first))
         return markers
 
-    def _ended(self, opened: Iterable[Transaction], later: Iterable[Header]) -> list[Transaction]:
+    def _ended(self, opened: dict[Transaction, int], later: Iterable[Header]) -> list[Transaction]:
         """Return those of the transactions that are over, although no later batch or marker belongs to them.
 
         They are in the order in which their producers go on. A gap may be too small for all their markers, and each
@@ -109,7 +110,12 @@ class GapFiller:
                 goes_on_at[header.producer_id] = base
             if not waited_for:
                 break
-        return sorted(unknown, key=lambda transaction: (goes_on_at.get(transaction[0], EVERYTHING), transaction))
+
+        def due_at(transaction: Transaction) -> tuple[int, Transaction]:
+            hidden_at = self._log.look(partial(_next_hidden, transaction[0], opened[transaction]))
+            return min(goes_on_at.get(transaction[0], EVERYTHING), hidden_at), transaction
+
+        return sorted(unknown, key=due_at)
 
     def _headers(self, start: int, end: int) -> Iterator[Header]:
         """Yield the headers of the log's batches in a range. Those that are damaged are left out."""
@@ -127,6 +133,14 @@ class GapFiller:
 
 def _heads(start: int, end: int, snapshot: LogSnapshot) -> list[tuple[int, BatchHead]]:
     return list(islice(snapshot.batches.heads(max(start, snapshot.state.first_offset), end), HEADS_AT_ONCE))
+
+
+def _next_hidden(producer_id: int, offset: int, snapshot: LogSnapshot) -> int:
+    """Return where a producer's next aborted or open transaction begins. That is known even if its block is damaged."""
+    firsts = [each.first_offset for each in snapshot.row.open.values() if each.producer_id == producer_id]
+    firsts += [first for _, first in snapshot.memtable.aborts.get(producer_id, ())] if snapshot.memtable else []
+    stored = next_aborted(snapshot.rows, snapshot.data, producer_id, offset)
+    return min([EVERYTHING if stored is None else stored, *firsts])
 
 
 def _follow(opened: dict[Transaction, int], headers: Iterable[Header]) -> None:
