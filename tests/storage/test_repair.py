@@ -138,6 +138,21 @@ async def test_a_marker_that_was_put_after_its_producers_next_batch_is_undone(
     assert own.log.open_transactions() == []
 
 
+async def test_a_cut_between_a_lost_marker_and_the_one_made_for_it_leaves_no_transaction_open(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The marker at 2 is put at 3. The next leader was silent then, and has the records below 3."""
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", 2)
+    common = [*sent(2, transactional=True), ended(2, PRODUCER, committed=True)]
+    own = make([*common, batch(3, value=bytes(400))], committed=2, damaged=[1])
+    assert await own.give_up([]) == [(2, 4)]
+    done(own.store, Truncate(own.log, 1, 3))
+    aborted = batch(3, stamp=ProducerStamp(PRODUCER, 1, 0), transactional=True)
+    leaders = [*common, aborted, ended(4, PRODUCER, 1, committed=False)]
+    append(own.store, own.log, *leaders[own.log.state.log_end_offset :], epoch=1)
+    assert (sorted(own.records()), own.log.open_transactions()) == ([0, 1], [])
+
+
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_log_that_gave_records_up_is_cut_anywhere_and_filled_again(make: Make, seed: int) -> None:
     rng = random.Random(seed)
