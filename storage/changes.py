@@ -16,7 +16,7 @@ The numbered rules are those of docs/internals/replication-rules.md.
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import Any
 
 import google_crc32c
@@ -113,7 +113,7 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     """Drop everything from `end` on, and undo its effects (rule 13). The log's memtable must be flushed first.
 
     If `end` lies in a batch that compaction has merged from several, the whole batch is dropped. The follower fetches
-    what is missing again.
+    what is missing again. The same holds for a gap in which a lost marker was made again (rule 77).
     """
     state, data = row.state, row.data
     check_cut(row.key, state, end)
@@ -124,6 +124,11 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     base, head = removed[0]
     if base != end and base >= row.rewritten_end:
         raise between_batches(row.key, end)
+    # Such a marker may stand later in its gap than the lost one, which the leader may have below the cut.
+    if any(each.header.control for each in takewhile(_is_placeholder, (each for _, each in removed))):
+        while base > state.first_offset and _is_placeholder((before := batches.holding(base - 1))[1]):
+            removed.insert(0, before)
+            base, head = before
     end = base
 
     def heads_from(start: int) -> Iterator[BatchHead]:
@@ -156,6 +161,11 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     cuts = row.cuts + (end < row.state.high_watermark)
     rewritten_end = min(row.rewritten_end, end)
     return LogRow(row.key, data, state, head.position, rewritten_end, cuts, transactions)
+
+
+def _is_placeholder(head: BatchHead) -> bool:
+    """Whether a batch may stand for records that were given up. Unlike others, those have no append time."""
+    return not head.append_time_ms and (head.header.control or not head.header.record_count)
 
 
 def _undo(producers: ProducerStateTable, row: LogRow, base_offset: int, head: BatchHead) -> None:
