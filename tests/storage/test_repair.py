@@ -153,6 +153,26 @@ async def test_a_cut_between_a_lost_marker_and_the_one_made_for_it_leaves_no_tra
     assert (sorted(own.records()), own.log.open_transactions()) == ([0, 1], [])
 
 
+async def test_an_abort_that_was_given_up_and_cut_hides_no_later_transaction(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Offsets 4 to 7 are one block. The marker at 4 is put at 6, between the aborted batch and its marker."""
+
+    def data(at: int, epoch: int, sequence: int = 0) -> LogBatch:
+        return batch(at, value=bytes(200), stamp=ProducerStamp(PRODUCER, epoch, sequence), transactional=True)
+
+    monkeypatch.setattr(blocks, "BLOCK_BATCHES", 4)
+    common = [*(data(at, 0, at) for at in range(4)), ended(4, PRODUCER, committed=True)]
+    own = make([*common, data(5, 1), batch(6), ended(7, PRODUCER, 1, committed=False)], committed=4, damaged=[1])
+    assert await own.give_up([]) == [(4, 8)]
+    done(own.store, Truncate(own.log, 1, 4))
+    later = [ended(5, PRODUCER, 1, committed=False), data(6, 2), ended(7, PRODUCER, 2, committed=True)]
+    append(own.store, own.log, common[4], *later, epoch=1)
+    settle(own.store)
+    assert sorted(own.records()) == [0, 1, 2, 3, 6]
+    check_integrity(own.store)
+
+
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_log_that_gave_records_up_is_cut_anywhere_and_filled_again(make: Make, seed: int) -> None:
     rng = random.Random(seed)
