@@ -191,5 +191,6 @@ def _list_aborts(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, wr
         before = (head.header for _, head in batches.heads(max(first, row.state.first_offset), write.start))
         new = (each.batch.header for each in write.batches if first <= each.batch.base_offset < marker)
         with suppress(DamagedBlockError, SegmentGoneError):  # a superfluous row does no harm
-            if not any(header.transactional and header.producer_id == producer_id for header in chain(new, before)):
+            data = (header for header in chain(new, before) if header.transactional and not header.control)
+            if not any(header.producer_id == producer_id for header in data):
                 forget_aborted(rows, row.data, producer_id, marker)
