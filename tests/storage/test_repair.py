@@ -173,6 +173,22 @@ async def test_an_abort_that_was_given_up_and_cut_hides_no_later_transaction(
     check_integrity(own.store)
 
 
+async def test_a_cut_forgets_an_abort_whose_marker_a_repair_has_taken_away(make: Make) -> None:
+    """The later block is repaired first, when it is not known yet that no batch of the transaction stays."""
+    stamp = ProducerStamp(PRODUCER, 0, 0)
+    first, aborted = batch(0, value=bytes(400)), batch(1, value=bytes(400), stamp=stamp, transactional=True)
+    batches = [first, aborted, ended(2, PRODUCER, committed=False)]
+    leader, own = (make(batches, committed=1, damaged=[1, 2]) for _ in range(2))
+    await leader.give_up([own])
+    for damage in reversed(own.damages()):
+        await own.copier([leader]).repair(damage)
+    done(own.store, Truncate(own.log, 1, 1))
+    later = batch(1, stamp=ProducerStamp(PRODUCER, 1, 0), transactional=True)
+    append(own.store, own.log, later, ended(2, PRODUCER, 1, committed=True), epoch=1)
+    settle(own.store)
+    assert sorted(own.records()) == [0, 1]
+
+
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_log_that_gave_records_up_is_cut_anywhere_and_filled_again(make: Make, seed: int) -> None:
     rng = random.Random(seed)
