@@ -31,6 +31,7 @@ from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import ProducerStateTable, state_before, write_producer
 from penstock.storage.producers import ProducerBatch, ProducerState, advance
 from penstock.storage.refusals import between_batches, check_cut
+from penstock.storage.repair import aborts_in
 from penstock.storage.rows import ChecksummedRows
 from penstock.storage.snapshots import LogBatchReader
 from penstock.storage.state_transaction import StateStoreTransaction
@@ -148,6 +149,8 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     if end < max(state.high_watermark, row.rewritten_end):
         producers.trim(data, end)
         transactions = {producer_id: one for producer_id, one in transactions.items() if one.first_offset < end}
+        for producer_id, marker, _ in aborts_in(stored.rows, data, end, state.log_end_offset):
+            forget_aborted(stored.rows, data, producer_id, marker)
     state = state._replace(
         log_start_offset=min(state.log_start_offset, end),
         log_end_offset=end,
