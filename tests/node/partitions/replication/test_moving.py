@@ -92,6 +92,14 @@ def test_rule_76_a_member_of_the_elr_stays_eligible_while_the_other_is_copied_an
     assert world.committed[0] == Entry(1, 0, 0)
 
 
+def test_rule_76_the_leaders_disk_is_the_last_only_until_the_others_are_copied_anew() -> None:
+    world = play(World(), "exchange A B C; produce A p0; exchange A B C")
+    play(world, "; ".join(f"disconnect {node}; reseed {node}; open {node}; deliver {node} A" for node in "BC"))
+    assert not play(world, "crash A").wipe(1)
+    world = play(World(), "exchange A B C; produce A p0; exchange A B C")
+    play(world, "disconnect B; reseed B; disconnect C; reseed C; settle; crash A; wipe A; settle")
+
+
 # ---- orders that cross other events
 
 

@@ -94,7 +94,7 @@ class World:
         self.wiped: set[int] = set()
         """Nodes whose disk is lost, or went back, and who have not registered since."""
         self.reseeded: set[int] = set()
-        """Nodes that have asked to be copied anew. They may leave ISR and ELR at any time, as if they had no disk."""
+        """Nodes that have asked to be copied anew. Until that is over, they may leave ISR and ELR at any time."""
         self.backup: tuple[int, Disk] | None = None
         self.client = PartitionCursor(TOPIC, TopicPartition("t", 0), 0)
         self.trace: list[Any] = []
@@ -128,6 +128,10 @@ class World:
         return self.image.topics[TOPIC].partitions[0]
 
     def apply_now(self, function: Callable[..., meta_pb.MetadataResult], command: Any) -> meta_pb.MetadataResult:
+        for node_id in self.reseeded - {*self.info.isr, *self.info.elr}:
+            core = self.nodes[node_id].core
+            if core is not None and core.follower is not None and core.follower.is_replicating:
+                self.reseeded.remove(node_id)
         draft = MetadataImageBuilder(self.image)
         result = function(draft, command, self.image.version + 1)
         self.image = draft.build(self.image.version + 1)
