@@ -165,6 +165,7 @@ async def test_an_abort_that_was_given_up_and_cut_hides_no_later_transaction(
     common = [*(data(at, 0, at) for at in range(4)), ended(4, PRODUCER, committed=True)]
     own = make([*common, data(5, 1), batch(6), ended(7, PRODUCER, 1, committed=False)], committed=4, damaged=[1])
     assert await own.give_up([]) == [(4, 8)]
+    check_integrity(own.store)
     done(own.store, Truncate(own.log, 1, 4))
     later = [ended(5, PRODUCER, 1, committed=False), data(6, 2), ended(7, PRODUCER, 2, committed=True)]
     append(own.store, own.log, common[4], *later, epoch=1)
