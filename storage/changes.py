@@ -122,15 +122,11 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
         return row
     batches = stored.batches(row)
     removed = list(batches.heads(end, state.log_end_offset))
-    base, head = removed[0]
+    base = removed[0][0]
     if base != end and base >= row.rewritten_end:
         raise between_batches(row.key, end)
-    # Such a marker may stand later in its gap than the lost one, which the leader may have below the cut.
-    if any(each.header.control for each in takewhile(_is_placeholder, (each for _, each in removed))):
-        while base > state.first_offset and _is_placeholder((before := batches.holding(base - 1))[1]):
-            removed.insert(0, before)
-            base, head = before
-    end = base
+    removed[:0] = _rest_of_gap(batches, state.first_offset, removed)
+    end, head = removed[0]
 
     def heads_from(start: int) -> Iterator[BatchHead]:
         return (staying for _, staying in batches.heads(max(start, state.first_offset), end))
@@ -164,6 +160,20 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     cuts = row.cuts + (end < row.state.high_watermark)
     rewritten_end = min(row.rewritten_end, end)
     return LogRow(row.key, data, state, head.position, rewritten_end, cuts, transactions)
+
+
+def _rest_of_gap(batches: LogBatchReader, first_offset: int, removed: "Heads") -> "Heads":
+    """Return the placeholders right before a cut, if it removes a marker that was made in their gap.
+
+    That marker may stand later than the lost one, which the leader may have below the cut.
+    """
+    base = removed[0][0]
+    rest: Heads = []
+    if any(head.header.control for head in takewhile(_is_placeholder, (head for _, head in removed))):
+        while base > first_offset and _is_placeholder((before := batches.holding(base - 1))[1]):
+            rest.insert(0, before)
+            base = before[0]
+    return rest
 
 
 def _is_placeholder(head: BatchHead) -> bool:
