@@ -123,9 +123,10 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     batches = stored.batches(row)
     removed = list(batches.heads(end, state.log_end_offset))
     base = removed[0][0]
-    if base != end and base >= row.rewritten_end:
+    if base < row.rewritten_end:
+        removed[:0] = _rest_of_gap(batches, state.first_offset, removed)
+    elif base != end:
         raise between_batches(row.key, end)
-    removed[:0] = _rest_of_gap(batches, state.first_offset, removed)
     end, head = removed[0]
 
     def heads_from(start: int) -> Iterator[BatchHead]:
