@@ -14,7 +14,7 @@ from penstock.client.backup.calls.leaders import BackupLeaders, has_retention
 from penstock.client.backup.create.log_saver import ATTEMPTS
 from penstock.client.backup.create.progress import BackupProgress, PacedLogReader
 from penstock.client.backup.create.restoring_tiers import save_restoring
-from penstock.client.backup.errors import BackupError, DamagedObjectError, UnsavedLogError, may_be_intact
+from penstock.client.backup.errors import BackupError, DamagedObjectError, ObjectError, UnsavedLogError, may_be_intact
 from penstock.client.backup.formats.backup_format import (
     MAX_EARLIER,
     METADATA,
@@ -143,7 +143,7 @@ class BackupDestination:
             return has_own_topic or (one.clusters[0] == cluster_uuid if one.clusters else not one.topics)
 
         if takes_over:
-            manifests = {one.name: one for one in (await self.repository.manifests())[0]}
+            manifests = await self._read_or_hold()
             is_claimed = await self.repository.owner() not in {None, cluster_uuid}  # the claim holds the latest one
             for name in last_without_successor(manifests.values()):
                 if not is_own(manifests[name]) and not (is_claimed and name == latest.name):
@@ -158,6 +158,18 @@ class BackupDestination:
         own = await self.repository.latest_where(self._earlier[-OTHERS_PASSED:], is_own)
         self._taken_over = "" if own is None else own.taken_over
         return own
+
+    async def _read_or_hold(self) -> dict[str, BackupManifest]:
+        """Return the location's manifests. Hold those that the store may return later: any may be a cluster's last."""
+        manifests = {}
+        for name in self._earlier:
+            try:
+                manifests[name] = await self.repository.manifest(name)
+            except ObjectError as error:
+                if may_be_intact(error):
+                    reason = "it could not be read at a take-over, and may have the last state of a former cluster"
+                    self.progress.note(await self.repository.hold(name, reason))
+        return manifests
 
     def placed(self, manifest: BackupManifest) -> BackupManifest:
         """Return a manifest with its place among the location's backups. Names rise, whatever the clock does."""

@@ -180,7 +180,7 @@ class BackupRepository:
     async def claim(self, cluster_uuid: str, *, takes_over: bool = False) -> list[str]:
         """Make this the location of a cluster's tiers. Return messages for the operator.
 
-        With `takes_over`, the cluster replaces another owner, whose last backup is then held.
+        With `takes_over`, the cluster replaces another owner, whose backups from the last readable one on are held.
         """
         if not cluster_uuid:
             raise BackupError("the cluster tells no UUID yet: upgrade all its nodes, and try again")
@@ -188,7 +188,10 @@ class BackupRepository:
         if not takes_over:
             self.check_owner(owner, cluster_uuid)
         if owner is not None and owner != cluster_uuid and (names := await self.names()):
-            notes.append(await self.hold(names[-1], f"it is the last one of the former cluster {printable(owner)}"))
+            readable = await self.latest_where(names, lambda _: True)
+            first = names[-1] if readable is None else readable.name
+            reason = f"it is the last one of the former cluster {printable(owner)}"
+            notes = [await self.hold(name, reason) for name in names if name >= first]
         notice = f"{_NOTICE_TEXT}{cluster_uuid}\n".encode()
         if owner is None and await self.store.create(NOTICE, notice):
             await self._check_written(NOTICE, notice)
