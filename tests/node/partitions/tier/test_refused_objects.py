@@ -17,6 +17,7 @@ from penstock.client.backup.formats.tier_format import spare_of
 from penstock.client.backup.plans.queue_plan import LOG_START
 from penstock.client.backup.plans.restore_plan import logs_of, targets
 from penstock.client.backup.restore.backup_reader import BackupReader
+from penstock.client.backup.restore.verify_job import VerifyJob
 from penstock.client.backup.tiers.carried_logs import NOTHING, carried
 from penstock.client.backup.tiers.tier_recovery import save_later_records
 from penstock.protocol.errors import PenstockError
@@ -170,6 +171,17 @@ async def test_a_restore_that_skips_damage_skips_an_index_only_if_it_is_lost_and
     with pytest.raises(DiskReadError) if refusal is DiskReadError else nullcontext():
         await reader.check(logs)
     assert reader.lost == ([] if refusal is DiskReadError else [("t", 0, 0, 0)])
+
+
+@each_refusal
+async def test_verify_does_not_pass_a_backup_whose_catalog_it_could_not_read_at_first(tmp_path, refusal):
+    world = await with_index(tmp_path)
+    manifest, segment = await world.repository.find(None), (await world.segments())[0].path(0)
+    (tmp_path / segment).unlink()
+    end = refuse(world.repository, {manifest.catalog, spare_of(manifest.catalog)}.__contains__, refusal)
+    await (job := VerifyJob(world.repository, None)).open()
+    end()
+    assert [(one.found.name, one.backups) for one in await job.run()] == [(manifest.catalog, [manifest.name])]
 
 
 @each_refusal
