@@ -132,7 +132,8 @@ class VerifyJob:
     async def _add(self, manifest: BackupManifest) -> None:
         try:
             self.backups[manifest.name] = await SavedLogs.open(manifest, self._indexes)
-        except ObjectError:  # it is reported with the other objects that the manifest names
+        except ObjectError as error:  # this counts even if the catalog comes back, since its objects are not read
+            self._damaged[manifest.catalog] = DamagedObject(manifest.catalog, error.problem)
             self.backups[manifest.name] = SavedLogs(manifest, None, self._indexes)
 
     async def _existing(self, names: Sequence[str]) -> set[str]:
