@@ -138,14 +138,17 @@ async def test_a_marker_that_was_put_after_its_producers_next_batch_is_undone(
     assert own.log.open_transactions() == []
 
 
+@pytest.mark.parametrize("has_fetched", [False, True], ids=["repaired", "filled from the repaired one"])
 async def test_a_cut_between_a_lost_marker_and_the_one_made_for_it_leaves_no_transaction_open(
-    make: Make, monkeypatch: pytest.MonkeyPatch
+    make: Make, monkeypatch: pytest.MonkeyPatch, has_fetched: bool
 ) -> None:
     """The marker at 2 is put at 3. The next leader was silent then, and has the records below 3."""
     monkeypatch.setattr(blocks, "BLOCK_BATCHES", 2)
     common = [*sent(2, transactional=True), ended(2, PRODUCER, committed=True)]
     own = make([*common, batch(3, value=bytes(400))], committed=2, damaged=[1])
     assert await own.give_up([]) == [(2, 4)]
+    if has_fetched:
+        own = make(own.batches(), committed=2, damaged=[])
     done(own.store, Truncate(own.log, 1, 3))
     aborted = batch(3, stamp=ProducerStamp(PRODUCER, 1, 0), transactional=True)
     leaders = [*common, aborted, ended(4, PRODUCER, 1, committed=False)]
