@@ -123,10 +123,10 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     batches = stored.batches(row)
     removed = list(batches.heads(end, state.log_end_offset))
     base = removed[0][0]
-    if base < row.rewritten_end:
-        removed[:0] = _rest_of_gap(batches, state.first_offset, removed)
-    elif base != end:
+    if base != end and base >= row.rewritten_end:
         raise between_batches(row.key, end)
+    # A replica that has fetched a gap has its last markers above `rewritten_end`.
+    removed[:0] = _rest_of_gap(batches, state.first_offset, removed)
     end, head = removed[0]
 
     def heads_from(start: int) -> Iterator[BatchHead]:

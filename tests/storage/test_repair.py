@@ -156,6 +156,15 @@ async def test_a_cut_between_a_lost_marker_and_the_one_made_for_it_leaves_no_tra
     assert (sorted(own.records()), own.log.open_transactions()) == ([0, 1], [])
 
 
+@pytest.mark.parametrize("end", [2, 3])
+async def test_a_cut_that_removes_no_made_marker_goes_no_lower(make: Make, end: int) -> None:
+    """A mirror's empty batches may lack an append time too, but a leader's markers never do."""
+    empty = [each.batch for at in (1, 2) for each in empty_batches([EpochStart(0, 0)], at, at + 1)]
+    own = make([*sent(1, transactional=True), *empty, ended(3, PRODUCER, committed=True)], committed=1, damaged=[])
+    done(own.store, Truncate(own.log, 1, end))
+    assert own.log.state.log_end_offset == end
+
+
 async def test_an_abort_that_was_given_up_and_cut_hides_no_later_transaction(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
