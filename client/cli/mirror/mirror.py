@@ -88,7 +88,7 @@ def run(  # noqa: PLR0913  the options of the command
         bool, typer.Option("--schemas/--no-schemas", help="Copy schemas. From Kafka, that needs --schema-registry.")
     ] = True,
     acls: Annotated[
-        bool, typer.Option("--acls", help="Add the ACLs that the source has at the start. Removes none.")
+        bool, typer.Option("--acls", help="Add the source's ACLs at the start and with later topics. Removes none.")
     ] = False,
     users: Annotated[
         bool, typer.Option("--users", help="Keep users, tokens, passwords, roles and ACLs in step. Not from Kafka.")
