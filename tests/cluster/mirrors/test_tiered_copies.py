@@ -89,15 +89,14 @@ class Site:
                 return any(words in one.problem for one in await target.list_mirrors([topic]))
 
             await poll_until(has_reported)
-            return (await target.list_mirrors([topic]))[0]
 
-    async def follows(self, topic):
+    async def has_status(self, topic, status):
         async with MirrorTarget(self.bootstrap) as target:
 
-            async def has_caught_up():
-                return (await target.list_mirrors([topic]))[0].status == pb.MIRROR_STATUS_FOLLOWING
+            async def has_it():
+                return (await target.list_mirrors([topic]))[0].status == status
 
-            await poll_until(has_caught_up)
+            await poll_until(has_it)
 
     async def intact_offsets(self, topic):
         """Read all records, compare each with the one that was written, and return their offsets."""
@@ -161,17 +160,25 @@ async def test_a_small_second_site_follows_a_larger_topic_and_has_every_record_a
 
 
 @pytest.mark.nightly
-async def test_without_a_tier_the_dry_run_refuses_and_the_status_names_the_full_store(tmp_path):
+@pytest.mark.parametrize(
+    ("limits", "problem"),
+    [
+        pytest.param({}, "the node's store is full", id="the reserve takes the mirror's reports"),
+        pytest.param({"store_ballast_bytes": 1}, "the store of broker 1 is full", id="no reserve"),
+    ],
+)
+async def test_without_a_tier_the_dry_run_refuses_and_the_status_names_the_full_store(tmp_path, limits, problem):
     async with first_site(tmp_path / "first") as first:
-        with site(tmp_path / "second", has_location=False, **SMALL_STORE) as second:
+        with site(tmp_path / "second", has_location=False, **SMALL_STORE, **limits) as second:
             mirror = ("mirror", "run", "--from", first.bootstrap)
             preview = await second.document(*mirror, "--dry-run", codes=(1,))
             assert preview["bytes_with_replicas"] == pytest.approx(RECORDS * RECORD_BYTES, rel=0.01)
             assert [one for one in preview["obstacles"] if "do not fit here: give the nodes a tier.location" in one]
             with second.service(*mirror):
-                assert (await second.reports("events", "the mirror runs")).status == pb.MIRROR_STATUS_INCOMPLETE
+                await second.reports("events", problem)
+                await second.has_status("events", pb.MIRROR_STATUS_INCOMPLETE)
                 status = await second.run("mirror", "status", codes=(10,))
-            assert "the store of broker 1 is full" in status
+            assert problem in status
             assert "start `penstock mirror run`" not in status
 
 
@@ -185,7 +192,7 @@ async def test_what_the_source_deletes_leaves_the_tier_of_its_copy(tmp_path):
                 with second.service(*mirror, *options):
                     await second.reaches("events", end)
                     await second.reaches("events", start, "earliest")
-                    await second.follows("events")
+                    await second.has_status("events", pb.MIRROR_STATUS_FOLLOWING)
                 await second.run("backup", "create", second.location)
                 await second.disk_starts_at("events", end - 1)
                 assert await second.intact_offsets("events") == list(range(start, end))
