@@ -112,7 +112,7 @@ def test_a_place_that_is_committed_with_its_epoch_is_no_divergence(kafka):
             penstock_writes(node.bootstrap, at.topic, [Sent(None, b"value", (), time_ms)])
             kafka.kill(2)
             kafka.start([2])
-        kafka.wait_serving()
+            kafka.wait_serving()
     with blocking.Consumer(node.bootstrap) as consumer:
         consumer.assign({at: 0})
         first, second = (record.leader_epoch for record in islice(consumer, 2))

@@ -85,8 +85,12 @@ def kafka_python_writes(bootstrap: str, topic: str, records: Records) -> None:
 def penstock_writes(bootstrap: str, topic: str, records: Records) -> None:
     """Penstock's own client, by gRPC."""
     with blocking.Producer(bootstrap) as producer:
-        for key, value, headers, timestamp_ms in records:
+        deliveries = [
             producer.send(topic, value, key=key, partition=0, headers=headers, timestamp_ms=timestamp_ms)
+            for key, value, headers, timestamp_ms in records
+        ]
+    for delivery in deliveries:
+        delivery.result()
 
 
 WRITERS: dict[str, Callable[[str, str, Records], None]] = {
