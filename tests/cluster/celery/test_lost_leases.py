@@ -55,7 +55,9 @@ def test_a_worker_that_wakes_starts_no_task_that_another_has_run(make_site: Make
     site.send("work", "afterwards")
     site.await_all("end", "afterwards")
     assert [site.count("start")[name] for name in NAMES] == [1, 1, 1]
-    assert site.log("a").count("is not started here") == 1
+    # The pool solo takes no task while it runs one, so the transport may drop the held ones before Celery sees them.
+    has_received = pool != "solo" or site.log("a").count("] received") > len(["running", "afterwards"])
+    assert site.log("a").count("is not started here") == int(has_received)
     inspect = site.app.control.inspect(["a@test"], timeout=PATIENCE_S)
     wait_until(lambda: inspect.reserved() == {"a@test": []})
 
