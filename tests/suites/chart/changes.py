@@ -233,8 +233,11 @@ class TestNew:
 
     def test_each_pod_has_ports_of_the_machines(self, release: Release) -> None:
         host = "machines.example.com"
-        release.upgrade(f"--set outside.type=NodePort,outside.host={host},outside.pods.host=")
-        release.from_outside(f"{host}:30094", f"{host}:30092")
+        # The load balancers have got random ports of the machines, but Kubernetes spares those up to 30085.
+        shared = "outside.nodePort=30010,outside.kafkaNodePort=30011"
+        own = "outside.pods.firstNodePort=30021,outside.pods.firstKafkaNodePort=30031"
+        release.upgrade(f"--set outside.type=NodePort,outside.host={host},outside.pods.host=,{shared},{own}")
+        release.from_outside(f"{host}:30010", f"{host}:30011")
 
     def test_uninstalling_does_not_wait_and_a_new_release_finds_data_and_token(self, release: Release) -> None:
         release.uninstall()
