@@ -58,7 +58,9 @@ outside:
   type: LoadBalancer # or NodePort; ClusterIP behind an Ingress
   port: 9094
   kafkaPort: 9092 # only with `pods`
-  nodePort: 30094 # these two only for the type NodePort
+  # These two are only for the type NodePort. If a port of that type is "already allocated", choose one from 30000 to
+  # 30085: Kubernetes gives those to other Services last.
+  nodePort: 30094
   kafkaNodePort: 30092
   annotations: {}
   # These three apply to the Services of the pods too.
