@@ -173,7 +173,8 @@ class Pod:
                     if data := self._data(kind, reference["name"], reference):
                         found[variable["name"]] = data[reference["key"]].decode()
                 case _:
-                    found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], variable["value"])
+                    value = variable.get("value", "")  # the API server leaves an empty one out
+                    found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
         return found
 
     def _files(self, volume: Object) -> dict[str, bytes]:
