@@ -145,13 +145,13 @@ fresh: $(VENV)/.installed-test ## run simulations that nobody has run before: MI
 	@$(RUNNER) fresh $(call option,minutes,$(MINUTES)) $(call option,world,$(WORLD)) $(call option,seeds,$(SEEDS)) $(call option,jobs,$(JOBS))
 
 keep: $(VENV)/.installed-test ## keep a simulation that failed as a test: NAME=what-it-is SHOWS='what was wrong' PLAN=file, or SEED=N WORLD=name
-	@$(RUNNER) keep --name '$(NAME)' --shows '$(SHOWS)' $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN))
+	@$(RUNNER) keep --name '$(NAME)' --shows $(call quoted,$(SHOWS)) $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN))
 
 fuzz: $(VENV)/.installed-test ## random input for all that the network reaches: PYTEST_ARGS='-k http'
 	@$(PYTEST) --all-tiers --hypothesis-profile fuzz tests/fuzz $(PYTEST_ARGS)
 
 mutants: $(VENV)/.installed-test ## prove that the simulation finds deliberate bugs: MUTANT=name WORLD=table TURN=N JOBS=N MARKDOWN=file
-	@$(RUNNER) mutants $(if $(MUTANT),--mutant '$(MUTANT)') $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,markdown,$(MARKDOWN)) $(call option,turn,$(TURN))
+	@$(RUNNER) mutants $(if $(MUTANT),--mutant $(call quoted,$(MUTANT))) $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,markdown,$(MARKDOWN)) $(call option,turn,$(TURN))
 
 MODEL := build/model
 model: ## check the model of the replication rules, about two minutes (needs Rust): MODEL_ARGS='walk profile=full seconds=600'
