@@ -116,6 +116,12 @@ class DamagedDisk(LmdbDisk):
         with self.looked_at() as store:
             return (log := store.log(key)) and _survey(log)
 
+    def batches_at(self, key, offset):
+        """Return the batch that has an offset, in a list that is empty if it is missing or damaged."""
+        with self.looked_at() as store:
+            log = store.log(key)
+            return [copied.batch for copied in read_range(log, offset, offset + 1, EVERYTHING).batches] if log else []
+
 
 def _ignore(_):
     pass

@@ -93,12 +93,24 @@ class LossWorld(DamageWorld):
                 self._lost[key] |= offsets & without_copy[key]
         self._read_around_the_loss(list(probe.left))
         self.scheduler.run_until(self.scheduler.now + LEFT_ALONE_S)
+        for key, lost in self._lost.items():  # a follower that was behind may get some from its leader's memory
+            lost -= {offset for offset in lost if self._is_intact_somewhere(key, offset)}
+        self._lost = {key: lost for key, lost in self._lost.items() if lost}
         if (left := self.lost()) != self._lost:
             raise Violation(f"OnlyOperatorsGiveUp: lost were {self._lost}, now {left}")
         for key, lost in self._lost.items():
             self._give_up(key, lost)
         self._await(lambda: None if probe.done else f"client {probe.name}", "not going on after giving up")
         self._finish()
+
+    def _is_intact_somewhere(self, key, offset):
+        """Whether a replica can read the very record that was committed. An empty batch in its place does not count."""
+        committed = [
+            one for batch in self.checks.truth(key).batches for one in records_of(batch) if one.offset == offset
+        ]
+        replicas = (self.machines[node] for node in self.checks.partition(key).replicas)
+        found = (one for each in replicas for batch in each.disk.batches_at(key, offset) for one in records_of(batch))
+        return any(one in committed for one in found)
 
     def _read_around_the_loss(self, waiting):
         """Where writes are `waiting`, a new leader cannot tell readers where its log ends (rule 12)."""
