@@ -17,7 +17,8 @@ CONNECTION = "connection"
 """The name of all errors that say that a node cannot be reached."""
 LOST = "lost"
 _OF_CONNECTION = re.compile(
-    r"(dial|read|write) tcp|\bEOF$|broken pipe|broker not connected|broker struct chosen to issue this request has died"
+    r"(dial|read|write|set) tcp|\bEOF$|broken pipe|broker not connected"
+    r"|broker struct chosen to issue this request has died"
     r"|^_TRANSPORT|^_DESTROY_BROKER|ConnectionError|ConnectionClosedError|DisconnectException|NodeNotReady|BrokerNotFound"
 )
 AFTER_THE_KILL = (Stage.KILL, Stage.RESTART, Stage.LEAVE, Stage.END)

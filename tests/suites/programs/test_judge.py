@@ -67,6 +67,7 @@ def test_a_trouble_of_kafka_after_the_kill_excuses_none_before_it() -> None:
         ("franz-go.kip848-commit-map", error(ErrorCode.STALE_MEMBER_EPOCH, Stage.JOIN), False),
         ("franz-go.kip848-commit-map", error(ErrorCode.STALE_MEMBER_EPOCH, Stage.KILL), True),
         ("sarama.search", Event("", "error", Stage.KILL, error="dial tcp 127.0.0.1:9: connection refused"), False),
+        ("sarama.search", Event("", "error", Stage.KILL, error="set tcp 127.0.0.1:9: use of closed network"), False),
         ("sarama.search", Event("", "error", Stage.KILL, error="something new"), True),
         ("java.produce", Event("", "stalled", Stage.KILL), True),
     ],
