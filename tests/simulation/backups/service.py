@@ -26,8 +26,11 @@ class AuditedStore(LocationClient):
         self._process, self._backups = process, backups
 
     async def write(self, name, content):
+        is_known = self._backups.objects.get(name) == content
         self._backups.objects[name] = content
-        if backup_at(name) and self._process.began is not None:
+        if backup_at(name) and is_known:  # pruning writes an earlier backup back if it has got a lease (rule 120)
+            self._backups.checks.count("manifests written again")
+        elif backup_at(name) and self._process.began is not None:
             self._backups.on_manifest(decode_manifest(name, content), self._process.began_for_manifest())
         write = self._backups.faults.stalled(MANIFEST, super().write) if backup_at(name) else super().write
         await write(name, content)
