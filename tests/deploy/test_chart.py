@@ -231,6 +231,17 @@ def test_a_node_advertises_the_ports_of_its_own_service_and_has_a_certificate_fo
     assert {host, "log.example.com"} <= set(resources["Certificate", "log-penstock-clients"]["spec"]["dnsNames"])
 
 
+def test_the_ports_of_the_machines_keep_their_defaults() -> None:
+    resources = rendered(NODE_PORTS)
+    services = (resources["Service", f"log-penstock-outside{suffix}"] for suffix in ("", "-1"))
+    assert [port["nodePort"] for service in services for port in service["spec"]["ports"]] == [
+        30094,
+        30092,
+        30401,
+        30201,
+    ]
+
+
 def test_no_upgrade_changes_the_files_of_a_pod_that_exists() -> None:
     resources = rendered(BALANCERS)
     assert pod_file(resources, "hooks") == (CHART / "files" / "hooks.py").read_text()

@@ -58,8 +58,8 @@ outside:
   type: LoadBalancer # or NodePort; ClusterIP behind an Ingress
   port: 9094
   kafkaPort: 9092 # only with `pods`
-  # These two are only for the type NodePort. If a port of that type is "already allocated", choose one from 30000 to
-  # 30085: Kubernetes gives those to other Services last.
+  # These two are only for the type NodePort. If one of them or of those in `pods` is "already allocated", choose ports
+  # from 30000 to 30085: Kubernetes gives those to other Services last.
   nodePort: 30094
   kafkaNodePort: 30092
   annotations: {}

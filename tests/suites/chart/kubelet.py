@@ -172,9 +172,11 @@ class Pod:
                     kind = "secrets" if "secretKeyRef" in source else "configmaps"
                     if data := self._data(kind, reference["name"], reference):
                         found[variable["name"]] = data[reference["key"]].decode()
-                case _:
+                case None:
                     value = variable.get("value", "")  # the API server leaves an empty one out
                     found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
+                case source:
+                    raise NotImplementedError(source)
         return found
 
     def _files(self, volume: Object) -> dict[str, bytes]:
