@@ -1,4 +1,4 @@
-# releases: 11d6817 3a1e8e4 bfca847
+# releases: 11d6817 3a1e8e4 bfca847 f43eb76
 """Workers of 0.18, where 0.12 does the opposite or has no such argument."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: ab8de40 3a1e8e4 bfca847
+# releases: ab8de40 3a1e8e4 bfca847 f43eb76
 """Workers of 0.12 that 0.18 broke, and that need no variable."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: redis
+# releases: redis f43eb76
 # fails on: bfca847
 """A worker of Celery with 20 threads and late acks."""
 

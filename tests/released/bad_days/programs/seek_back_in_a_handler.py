@@ -1,3 +1,4 @@
+# releases: f43eb76
 # fails on: bfca847
 """A service was moved from a loop of polls to `process`, and still seeks back to a record that has failed."""
 

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847
+# releases: 3a1e8e4 bfca847 f43eb76
 """A service commits after each record. If one fails, it seeks back to get it again. SIGTERM raises SystemExit."""
 
 import signal

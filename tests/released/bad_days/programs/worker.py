@@ -1,4 +1,4 @@
-# releases: ab8de40
+# releases: ab8de40 f43eb76
 # fails on: bfca847
 """The usual worker, with 20 slots."""
 
