@@ -60,6 +60,8 @@ class Backups(Part):
         self.late = set()
         """Those with a catalog that have arrived after a later one, whose run may have pruned their objects."""
         self._last_arrived = ""
+        self._arrived_whole = set()
+        """Pruning may write these back, and must then have kept their objects (rule 120)."""
         self.location.watchers.append(self._note_arrival)
         self.checks_of_backups = []
         """Each is called with a manifest, its contents, and the moment at which its backup began."""
@@ -86,10 +88,12 @@ class Backups(Part):
 
     def _note_arrival(self, path):
         if (name := backup_at(path)) in self.saved and path in self.location.objects:
-            if name < self._last_arrived and self.saved[name].manifest.catalog:
+            if name < self._last_arrived and self.saved[name].manifest.catalog and name not in self._arrived_whole:
                 self.checks.count("late manifests")
                 self.late.add(name)
             self._last_arrived = max(name, self._last_arrived)
+            if path not in self.location.torn:
+                self._arrived_whole.add(name)
 
     def existing(self):
         """Return the backups whose manifests are whole in the location, the oldest first."""
