@@ -170,7 +170,8 @@ class BackupSteps:
             async with Producer(bed.cluster.bootstrap) as producer:
                 await write_all(producer, (bank.Write(ORDERS, n % bank.PARTITIONS, "", payload(n)) for n in values))
             async with self._programs(host, bed), Admin(bed.cluster.bootstrap) as admin:
-                await _until_done(admin, [one.offset for one in await admin.list_offsets(ORDERS)])
+                ends = await admin.list_offsets(ORDERS, isolation="read_uncommitted")
+                await _until_done(admin, [one.offset for one in ends])
 
     async def _read(self, bed: Testbed, name: str, stage: str) -> None:
         async with _step(f"reading what was {stage} from backup {name}"):

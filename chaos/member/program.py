@@ -203,6 +203,7 @@ class Member:
             plan.bootstrap,
             group=plan.group,
             topics=plan.topics,
+            isolation="read_uncommitted",
             instance_id=plan.instance_id,
             client_id=f"chaos-{os.getpid()}",
             session_timeout_ms=plan.session_timeout_ms,

@@ -141,7 +141,7 @@ class CopiedTrimmer(Process):
     async def _trim(self, source: Admin, measured: Admin, partition: TopicPartition, share: float) -> None:
         topic, index = partition
         try:
-            (end,) = await measured.list_offsets(topic, partitions=[index])
+            (end,) = await measured.list_offsets(topic, partitions=[index], isolation="read_uncommitted")
         except PenstockError:
             return
         before = round(share * end.offset)

@@ -50,7 +50,8 @@ class TargetWatcher(Process):
         began = self.recorder.now()
         ends: list[tuple[str, int, int]] = []
         for plan in self.common.options.topics:
-            ends += [(one.topic, one.partition, one.offset) for one in await admin.list_offsets(plan.name)]
+            found = await admin.list_offsets(plan.name, isolation="read_uncommitted")
+            ends += [(one.topic, one.partition, one.offset) for one in found]
         self.recorder.read(self.name, f, began, ends=ends)
         self.total_end = sum(end for *_, end in ends)
 
@@ -122,7 +123,7 @@ class WholeLogReader(Process):
         """Read up to the high watermark. So at read_committed it waits until open transactions have ended."""
         began, (topic, index) = self.recorder.now(), partition
         (start,) = await admin.list_offsets(topic, "earliest", partitions=[index])
-        (end,) = await admin.list_offsets(topic, "latest", partitions=[index])
+        (end,) = await admin.list_offsets(topic, "latest", partitions=[index], isolation="read_uncommitted")
         rows: list[list[Any]] = []
         async with Consumer(
             self.access.bootstrap, isolation=isolation, address_map=self.access.address_map

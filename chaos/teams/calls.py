@@ -66,6 +66,7 @@ class Team(Process):
             self.access.bootstrap,
             topics=[topic],
             start="earliest",
+            isolation="read_uncommitted",
             request_timeout_ms=self.deadline_ms,
             credentials=self.access.credentials,
             **settings,

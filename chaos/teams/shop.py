@@ -108,7 +108,8 @@ class Shop(Team):
             self._note(FINAL, await self._values_of(topic))
 
     async def _values_of(self, topic: str) -> list[int]:
-        ends = {one.partition: one.offset for one in await self.admin.list_offsets(topic) if one.offset}
+        found = await self.admin.list_offsets(topic, isolation="read_uncommitted")
+        ends = {one.partition: one.offset for one in found if one.offset}
         values = []
         async with self.consumer(topic) as consumer:
             while ends:

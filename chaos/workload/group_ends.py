@@ -34,7 +34,7 @@ class GroupEnds:
                 self._access.bootstrap, timeout_ms=int(TIMEOUT_S * 1000), address_map=self._access.address_map
             ) as admin:
                 for topic in self._topics:
-                    for end in await admin.list_offsets(topic, "latest"):
+                    for end in await admin.list_offsets(topic, "latest", isolation="read_uncommitted"):
                         position = committed.get((topic, end.partition), 0)
                         if position < end.offset:
                             behind.append((topic, end.partition, position, end.offset))

@@ -81,7 +81,9 @@ class QueueEnds:
             return None
         letters: list[Record] = []
         try:
-            async with Consumer(self._access.bootstrap, address_map=self._access.address_map) as consumer:
+            async with Consumer(
+                self._access.bootstrap, isolation="read_uncommitted", address_map=self._access.address_map
+            ) as consumer:
                 await consumer.assign_topics([self._dead], start="earliest")
                 while len(letters) < sum(end for *_, end in ends):
                     letters += await consumer.poll()
@@ -99,7 +101,7 @@ class QueueEnds:
                 return [
                     (topic, end.partition, end.offset)
                     for topic in topics
-                    for end in await admin.list_offsets(topic, "latest")
+                    for end in await admin.list_offsets(topic, "latest", isolation="read_uncommitted")
                 ]
         except PenstockError as error:
             self.last_error = str(error)
