@@ -28,7 +28,7 @@ from penstock.storage.producer_rows import scan_producers, state_before
 from penstock.storage.producers import ProducerState
 from penstock.storage.refusals import check_read, dropped
 from penstock.storage.rows import unreadable
-from penstock.storage.search import SearchStep
+from penstock.storage.search import SearchStep, hidden_ranges
 from penstock.storage.snapshots import LogSnapshot, LogSnapshotSource
 from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import (
@@ -293,6 +293,17 @@ class Log:
                 step_latest, start = self.look(SearchStep(start, end, latest + 1, committed).latest)
                 yield (latest := max(latest, step_latest))
             end, width = lowest, 2 * width
+
+    @_repeated
+    def hidden(self, start: int, end: int, limit: int) -> tuple[list[range], int]:
+        """Return the offsets of markers and aborted records in the first `limit` batches of [start, end).
+
+        Also return the offset after those batches. Reads no payloads. Raises DamagedStoreError.
+        """
+        with self._snapshot() as snapshot:
+            heads = islice(snapshot.batches.heads(max(start, snapshot.state.first_offset), end), limit)
+            batches = ((range(base, head.last_offset + 1), head.header) for base, head in heads)
+            return hidden_ranges(start, batches, snapshot.is_aborted)
 
     def replica_seed(self) -> ReplicaSeed:
         """Return what a replica that starts with this log's first batch must know about earlier records (rule 14)."""

@@ -6,7 +6,7 @@ are read first, and its payloads only if a batch may have the record.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -89,6 +89,23 @@ class SearchStep(NamedTuple):
             if count == STEP_BLOCKS:
                 return start, start
         return start, end
+
+
+def hidden_ranges(
+    start: int, batches: Iterable[tuple[range, BatchHeader]], is_aborted: Callable[[int, int], bool]
+) -> tuple[list[range], int]:
+    """Return the offsets of the markers and aborted batches, with neighbours joined, and the offset after the batches.
+
+    `is_aborted` takes a producer id and a base offset.
+    """
+    ranges: list[range] = []
+    reached = start
+    for offsets, header in batches:
+        if header.control or (header.transactional and is_aborted(header.producer_id, offsets.start)):
+            first = ranges.pop().start if ranges and ranges[-1].stop == offsets.start else offsets.start
+            ranges.append(range(first, offsets.stop))
+        reached = offsets.stop
+    return ranges, reached
 
 
 def _has_times(header: BatchHeader) -> bool:

@@ -104,7 +104,7 @@ from penstock.client.consumer import seen_notes
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.list_offsets import find_places
+from penstock.client.network.list_offsets import find_ends, find_places, readable_end
 from penstock.client.network.session import ClientSession
 from penstock.client.places import FoundPlace, named
 from penstock.client.records import (
@@ -258,11 +258,15 @@ class Admin:
         position: Literal["earliest", "latest"] | Timestamp | BeforeEnd | str = "latest",
         *,
         partitions: Iterable[int] | None = None,
-        isolation: Isolation = "read_uncommitted",
+        isolation: Isolation | None = None,
     ) -> list[PartitionOffset]:
         """Return the offsets at a position in all or some partitions of a topic. The leaders answer.
 
         A position can be a text like "-100", "-2h" or "2026-01-31", but no offset.
+
+        The offsets are those of a `Consumer` with its defaults: "latest" is its `end_offsets`, and none lies behind an
+        open transaction. With `isolation`, "latest" is how far such readers get: "read_committed" gives the last stable
+        offset, and "read_uncommitted" the end of the log.
         """
         session = self._caller.open_session()
         parsed = named(position, session.clock.wall_ms()) if isinstance(position, str) else position
@@ -274,7 +278,10 @@ class Admin:
         wanted: dict[TopicPartition, FoundPlace] = {TopicPartition(topic, index): parsed for index in chosen}
         if parsed == "latest":
             seen_notes.see_ends(wanted)
-        offsets = await find_places(session, wanted, isolation, self._caller.timeout_ms)
+            if isolation is None:
+                ends = await find_ends(session, dict.fromkeys(wanted), self._caller.timeout_ms)
+                return [PartitionOffset(*one, readable_end(end), None, end.leader_epoch) for one, end in ends.items()]
+        offsets = await find_places(session, wanted, isolation or "read_committed", self._caller.timeout_ms)
         return [offsets[partition] for partition in wanted]
 
     async def trim_topic(
@@ -676,7 +683,8 @@ class Admin:
         """Move the committed offsets of a group without members. Return the results by topic and partition.
 
         This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all partitions with
-        a committed offset. `validate_only` returns what would happen, and changes nothing. Raises GroupNotEmptyError.
+        a committed offset. "latest" and times stop at an open transaction, so the group gets it and what follows it.
+        `validate_only` returns what would happen, and changes nothing. Raises GroupNotEmptyError.
         Raises OutcomeUnknownError if the answer to a Shift was lost: a Shift cannot be repeated without harm.
         """
         point = groups.reset_point(to, self._caller.open_session().clock.wall_ms())

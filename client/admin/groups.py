@@ -98,13 +98,19 @@ class GroupPartitionDescription:
     committed: CommittedOffset | None
     log_start_offset: int | None
     log_end_offset: int | None
-    """The high watermark. This and the following fields are None if the lag was not requested, or on an `error`."""
+    """The end that `Admin.list_offsets` gives, or the committed offset if that is higher.
+
+    This and the following fields are None if the lag was not requested, or on an `error`.
+    """
     lag: int | None
-    """Offsets between the committed one (or a higher log start) and the end. Also None if no offset is committed."""
+    """The offsets from the next record to read up to the first open transaction, or else the end of the log. Also None
+    if no offset is committed."""
     lag_time_ms: int | None
-    """The age of the next record to read. 0 if `lag` is 0."""
+    """The age of the next record to read, also if it is held back. 0 if there is none."""
     error: PenstockError | None = None
     """Why the offsets of the log are unknown."""
+    held_back: int = 0
+    """The unread offsets from the first record of an open transaction on. They become lag when it ends."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +124,8 @@ class GroupLag:
     partitions: int
     unknown: int
     """Partitions without a known lag: no offset is committed, or the leader did not answer."""
+    held_back: int = 0
+    """The offsets that open transactions hold back. They are not among `offsets`."""
 
     @classmethod
     def of(cls, partitions: Iterable[GroupPartitionDescription]) -> "GroupLag":
@@ -125,7 +133,8 @@ class GroupLag:
         described = list(partitions)
         lags = [one.lag for one in described if one.lag is not None]
         times = [one.lag_time_ms for one in described if one.lag_time_ms is not None]
-        return cls(sum(lags) if lags else None, max(times, default=None), len(described), len(described) - len(lags))
+        unknown, held_back = len(described) - len(lags), sum(one.held_back for one in described)
+        return cls(sum(lags) if lags else None, max(times, default=None), len(described), unknown, held_back)
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,11 +351,18 @@ def _partition(one: pb.GroupPartition) -> GroupPartitionDescription:
         member_id=one.member_id or None,
         committed=committed_of(one.committed) if one.HasField("committed") else None,
         log_start_offset=one.log_start_offset if one.HasField("log_start_offset") else None,
-        log_end_offset=one.log_end_offset if one.HasField("log_end_offset") else None,
-        lag=one.lag if one.HasField("lag") else None,
+        log_end_offset=_end(one),
+        lag=one.lag - one.held_back if one.HasField("lag") else None,
         lag_time_ms=one.lag_time.ToMilliseconds() if one.HasField("lag_time") else None,
         error=error_of(one.error) if one.HasField("error") else None,
+        held_back=one.held_back,
     )
+
+
+def _end(one: pb.GroupPartition) -> int | None:
+    if one.HasField("records_end"):
+        return max(one.records_end, min(one.committed.offset, one.log_end_offset))
+    return one.log_end_offset if one.HasField("log_end_offset") else None
 
 
 def _commit(time_ms: int, commit: pb.OffsetsCommitted) -> OffsetsCommitted:

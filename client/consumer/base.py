@@ -52,7 +52,7 @@ class ConsumerBase(Generic[V, K]):
         session_timeout_ms: int = 10_000,
         rebalance_timeout_ms: int = 60_000,
         max_poll_interval_ms: int = 300_000,
-        isolation: Isolation = "read_uncommitted",
+        isolation: Isolation = "read_committed",
         on_divergence: Literal["error", "continue"] = "error",
         check_crc: bool = True,
         prefetch_bytes: int = 16 * 1024 * 1024,

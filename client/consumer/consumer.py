@@ -50,7 +50,8 @@ class Consumer(ConsumerBase[V, K]):
       beginning), a `Timestamp`, the text of a time like "-2h" or "2026-01-31", or "error": raise, and wait for a
       `seek`. The default is "earliest". Where records were deleted before they were read, "earliest" and times go on at
       the first record that is left, and log an error; the others and None raise OffsetOutOfRangeError.
-    - `isolation`: "read_committed" gives out no records of transactions that are open or were aborted.
+    - `isolation`: the default, "read_committed", gives out no records of aborted transactions, and waits at the first
+      record of an open one. "read_uncommitted" gives out both at once.
     - `on_divergence`: when the log no longer holds what was read, raise LogDivergedError or "continue" from the offset
       at which the log diverged.
     - `check_crc`: check the CRC of each batch.
@@ -152,7 +153,8 @@ class Consumer(ConsumerBase[V, K]):
     ) -> None:
         """Read these partitions and no others. In a mapping each has its own position, else they begin at `start`.
 
-        Without `start` the consumer's setting counts.
+        Without `start` the consumer's setting counts. Without both, `seek` each partition before you read: otherwise
+        polls and `position` raise InvalidRequestError.
         """
         await self._runtime.assign(positions_of(partitions, start, self.config.start))
 
@@ -189,7 +191,8 @@ class Consumer(ConsumerBase[V, K]):
     ) -> list[Record[V, K]]:
         """Return up to `max_records` records (default 500). Wait for the first one for up to `timeout` seconds.
 
-        The list may be empty before the timeout, when the position has passed records that compaction removed.
+        The list may be empty before the timeout, when the position has reached the ends of the logs by passing offsets
+        without records: markers, aborted records, or those that compaction removed.
 
         With a queue, each is a `Job` whose lease is running. The default is then one job, or up to 500 if the
         application settles that many in a tenth of a second. The answer to a call that is under way may take a second
@@ -234,10 +237,14 @@ class Consumer(ConsumerBase[V, K]):
     async def end_offsets(
         self, partitions: Iterable[TopicPartition], isolation: Isolation | None = None
     ) -> dict[TopicPartition, int]:
-        """Ask the leaders for the offset after the last readable record. `isolation` defaults to the consumer's.
+        """Ask the leaders for the offset after the last record that this consumer can read now.
 
-        To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
-        there. So nothing is missing that was committed above a transaction that is still open.
+        Read until `position` is there or beyond: it also passes the markers of transactions. An open transaction and
+        all that follows it lie beyond this end.
+
+        With `isolation`, ask how far such readers get: "read_committed" gives the last stable offset, and
+        "read_uncommitted" the end of the log. To restore state from a topic, read until `position` is at the end of the
+        log. That waits for open transactions, so nothing is missing that was committed behind them.
 
         If others write to a compacted topic meanwhile, compaction may remove a key's records below this offset because
         of one above it. Then keep reading, or use `read_table(latest=True)`, which reads as far as it must.
@@ -245,15 +252,13 @@ class Consumer(ConsumerBase[V, K]):
         return await self._runtime.ends_of(partitions, "latest", isolation)
 
     async def lag(self) -> dict[TopicPartition, int]:
-        """Return how many offsets each partition's position is behind the end of its log."""
+        """Return how many records lie between each partition's position and `end_offsets`.
+
+        It may be too high, until the position comes closer: records that compaction has removed count, and so do
+        markers and aborted records in a tier, or beyond the 100,000 further batches that each call has searched.
+        """
         self._runtime.check_no_queue("lag()")
-        ends = await self.end_offsets(self.assignment())
-        still_assigned = self.assignment()  # a group may have taken some away meanwhile
-        return {
-            partition: max(0, end - self.position(partition))
-            for partition, end in ends.items()
-            if partition in still_assigned
-        }
+        return await self._runtime.lag({partition: self.position(partition) for partition in self.assignment()})
 
     # -- in a group
 

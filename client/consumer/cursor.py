@@ -14,6 +14,7 @@ from operator import length_hint
 
 from penstock.client.consumer.fetched import FetchedBatch, fetched
 from penstock.client.consumer.finished import Finished
+from penstock.client.consumer.hidden import HiddenOffsets
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -49,6 +50,7 @@ class PartitionCursor:
         """Records after the position that a run of process() has finished. Only process() leaves them out."""
         self.note = ""
         """The metadata of the commit that lists them, if there is one."""
+        self.hidden = HiddenOffsets()
         self.above_end = 0
         """How many times in a row the leader said that its log ends before `fetch_offset`."""
         self._faults = 0
@@ -195,7 +197,7 @@ class PartitionCursor:
         """Read from `offset` on. Return the fetched batches that this drops."""
         dropped = list(self._fetched)
         self._fetched.clear()
-        self._gaps = {}
+        self._gaps, self.hidden = {}, HiddenOffsets()
         self._stand_at(offset)
         self.fetch_offset = offset
         self.last_epoch = self._given_epoch = NO_EPOCH

@@ -80,15 +80,21 @@ class EndOffsetTracker:
         self._final.update(one for one in reached if one in self.offsets)
         return reached
 
-    def warn(self, *, of_limits: bool = False) -> None:
-        """Log what the reader may lack. An end that the user has named counts only with `of_limits`."""
+    def doubts(self, *, of_limits: bool = False) -> list[str]:
+        """Say what the reader may lack. An end that the user has named counts only with `of_limits`."""
+        doubts = []
         if overtaken := [one for one in self._overtaken if of_limits or self.offsets[one] != self._limits.get(one)]:
-            _LOG.warning(
-                "keys may be missing: compaction may have passed the end of reading in %s", partition_names(overtaken)
-            )
+            text = "keys may be missing: compaction may have passed the end of reading"
+            doubts.append(f"{text} in {partition_names(overtaken)}")
         if self.may_lack_tombstones:
-            text = "deleted keys may have values: compaction may have removed tombstones before they were read in %s"
-            _LOG.warning(text, partition_names(self.may_lack_tombstones))
+            text = "deleted keys may have values: compaction may have removed tombstones before they were read"
+            doubts.append(f"{text} in {partition_names(self.may_lack_tombstones)}")
+        return doubts
+
+    def warn(self, *, of_limits: bool = False) -> None:
+        """Log the `doubts`."""
+        for doubt in self.doubts(of_limits=of_limits):
+            _LOG.warning("%s", doubt)
 
     def _at_ends(self, positions: Mapping[TopicPartition, int]) -> list[TopicPartition]:
         return [one for one, position in positions.items() if position >= self.offsets.get(one, 0)]

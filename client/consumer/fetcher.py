@@ -492,7 +492,7 @@ class ConsumerFetcher:
         if reset_policy == "error":
             raise error
         deleted_offset = cursor.fetch_offset
-        offset = await self._offset(cursor, reset_policy)
+        offset = await self._offset(cursor, reset_policy, self._config.isolation)
         if offset is None:
             return True
         if cursor.fetch_offset == deleted_offset and cursor not in self._stream_of:
@@ -517,7 +517,7 @@ class ConsumerFetcher:
         cursor.above_end += 1
         self._session.metadata.refresh_soon()
         if cursor.last_epoch == NO_EPOCH:
-            end = await self._offset(cursor, "latest")
+            end = await self._offset(cursor, "latest", "read_uncommitted")  # it may lie behind an open transaction
             if end is not None and end < cursor.fetch_offset:
                 raise error
         if cursor.above_end >= MAX_ABOVE_END:
@@ -544,11 +544,13 @@ class ConsumerFetcher:
             self.on_cut(cursor.partition, cursor.position)
         return False
 
-    async def _offset(self, cursor: PartitionCursor, position: Literal["earliest", "latest"] | Timestamp) -> int | None:
+    async def _offset(
+        self, cursor: PartitionCursor, position: Literal["earliest", "latest"] | Timestamp, isolation: str
+    ) -> int | None:
         """Look up an offset. Return None if no leader has answered in time; the recovery then starts over."""
         wanted = {cursor.partition: position}
         try:
-            offsets = await list_offsets(self._session, wanted, self._config.isolation, self._config.request_timeout_ms)
+            offsets = await list_offsets(self._session, wanted, isolation, self._config.request_timeout_ms)
         except PenstockError as error:
             if not is_retriable(error):
                 raise

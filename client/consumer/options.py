@@ -3,7 +3,6 @@
 The name of a setting ends in its unit.
 """
 
-import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, SupportsIndex, TypeAlias, TypedDict, cast
@@ -16,6 +15,7 @@ from penstock.client.errors import InvalidRequestError
 from penstock.client.network.list_offsets import ISOLATIONS
 from penstock.client.places import MOMENTS, AmbiguousTimeError, Place, PositionSyntaxError, named, parse_moment
 from penstock.client.records import BeforeEnd, Isolation, Position, Timestamp, TopicPartition
+from penstock.protocol.reasons import Reason
 
 Start: TypeAlias = Literal["earliest", "latest", "error"] | Timestamp
 """Where reading begins in a partition without a position; see `Consumer`."""
@@ -71,7 +71,7 @@ class ConsumerConfig:
     """The settings of any consumer, checked. `Consumer` explains them; a test compares the defaults."""
 
     start: Start | None = None
-    isolation: str = "read_uncommitted"
+    isolation: str = "read_committed"
     auto_offset_reset: Literal["earliest", "latest", "error"] | None = None
     on_divergence: str = "error"
     check_crc: bool = True
@@ -147,16 +147,17 @@ def _not_a_partition_error(value: object) -> TypeError:
 
 # ---- Where reading begins when the application names no position.
 
-NO_START = (
-    "no start is given, so reading begins at the latest record: name a start, for example Consumer(start='earliest'). "
-    "Consumers with a group or topics= begin at the earliest record"
-)
+NO_START = "assign it with a start, such as start='earliest' or start='latest', or seek one"
 
 
-def no_position(partition: TopicPartition) -> InvalidRequestError:
-    """Make the error of a partition that has no position when `start` is "error"."""
-    text = f"{partition.topic}-{partition.partition} has no position, and start is 'error'"
-    return invalid(f"{text}: seek one, or set another start")
+class NoPositionError(InvalidRequestError):
+    """The error of a partition that was assigned without a position, until a seek gives it one."""
+
+
+def no_position(partition: TopicPartition) -> NoPositionError:
+    """Make the error of a partition that has no position, because `start` is "error" or is not given."""
+    text = f"{partition.topic}-{partition.partition} has no position, as none is given or start is 'error'"
+    return NoPositionError(Reason.INVALID_ARGUMENT, f"{text}: {NO_START}")
 
 
 def place_of(partition: TopicPartition, at: Position, now_ms: int) -> Place:
@@ -182,14 +183,11 @@ def setting_of(start: Start | str | None, now_ms: int) -> Start | None:
         raise invalid(f"start is {start!r}, not one of {', '.join(ENDS)}, and no time: {MOMENTS}") from None
 
 
-def start_of(start: Position | None, setting: Start | None, *, stacklevel: int = 2) -> Position | Start:
-    """Return the `start` of a call, or else that of the consumer. If there is none, warn the caller's caller."""
+def start_of(start: Position | None, setting: Start | None) -> Position | Start:
+    """Return the `start` of a call, or else that of the consumer, or else "error"."""
     if start is not None:
         return start
-    if setting is not None:
-        return setting
-    warnings.warn(NO_START, DeprecationWarning, stacklevel=stacklevel + 1)
-    return "latest"
+    return "error" if setting is None else setting
 
 
 def positions_of(
@@ -200,5 +198,4 @@ def positions_of(
     """Return the position of each partition: its own in a mapping, or else that of `start_of`."""
     if isinstance(partitions, Mapping):
         return {TopicPartition(*partition): at for partition, at in partitions.items()}
-    wanted = partitions_of(partitions)
-    return dict.fromkeys(wanted, start_of(start, setting, stacklevel=3)) if wanted else {}
+    return dict.fromkeys(partitions_of(partitions), start_of(start, setting))

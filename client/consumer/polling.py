@@ -47,9 +47,19 @@ class RecordPoller:
         while await self._wait_for_data(timeout_s):
             records = self._take(max_records)
             timeout_s = until_s - asyncio.get_running_loop().time()
-            if records or self._fetcher.decoding is None or timeout_s <= 0:
-                return records  # otherwise keep waiting: a schema is being fetched
+            if records or timeout_s <= 0 or not self._expects_records(max_records):
+                return records
         return []
+
+    def _expects_records(self, max_records: int) -> bool:
+        """Return whether a poll that has taken nothing keeps waiting: programs take an empty one for the end.
+
+        A schema is being fetched, or the position has passed only offsets without records, and a log may have more.
+        """
+        if self._fetcher.decoding is not None:
+            return True
+        cursors = (one for one in self._fetcher.cursors.values() if not (one.paused or one.stopped))
+        return max_records > 0 and any(not 0 <= one.last_stable_offset <= one.fetch_offset for one in cursors)
 
     async def poll_batches(self, max_batches: int, timeout_s: float) -> list[FetchedBatch]:
         """See Consumer.poll_batches."""

@@ -18,19 +18,27 @@ from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.consumer.listener import RevocationDrainer
-from penstock.client.consumer.options import ConsumerConfig, Start, no_position, partitions_of, place_of
+from penstock.client.consumer.options import (
+    ConsumerConfig,
+    NoPositionError,
+    Start,
+    no_position,
+    partitions_of,
+    place_of,
+)
 from penstock.client.consumer.polling import RecordPoller
 from penstock.client.consumer.queue.options import QueueConfig
 from penstock.client.consumer.queue.reader import QueueReader
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_places
+from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_ends, find_places, readable_end
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
+from penstock.v1.consumer_service_pb2 import FoundOffset
 
 _LOG = logging.getLogger("penstock.client")
 
@@ -287,13 +295,16 @@ class ConsumerRuntime:
         """See Consumer.position."""
         self.check_no_queue("position()")
         cursor = self._cursor(partition)
+        if isinstance(cursor.error, NoPositionError):
+            raise no_position(cursor.partition)
         if cursor.finished:  # the application may count the records from here on
             self.fetcher.discard_finished([cursor.partition])
         if self.group is not None and cursor.partition in self.fetcher.aside:
             # The partition is revoked. Its cursor may be ahead, by records that the blocking consumer has buffered.
             handed_out = self.group.positions.position(cursor.partition)
             return cursor.position if handed_out is None else handed_out
-        return cursor.position
+        # A program that has reached `end_offsets` polls no more, and may append at its position.
+        return cursor.hidden.tail.stop if cursor.position in cursor.hidden.tail else cursor.position
 
     async def offsets(
         self, positions: Mapping[TopicPartition, Position], isolation: Isolation | None = None
@@ -320,12 +331,39 @@ class ConsumerRuntime:
         end: Literal["earliest", "latest"],
         isolation: Isolation | None = None,
     ) -> dict[TopicPartition, int]:
-        """Find the first offsets of logs, or the offsets after their last records."""
+        """Find the first offsets of logs, or their ends. See Consumer.end_offsets."""
         wanted = partitions_of(partitions)
         if end == "latest":  # the application may count the records up to there
             self.fetcher.discard_finished(wanted)
             seen_notes.see_ends(partition for partition in wanted if self.cursor_of(partition) is None)
+            if isolation is None and self.settings.config.isolation == "read_committed":
+                ends = await self._committed_ends(dict.fromkeys(wanted))
+                return {partition: readable_end(found) for partition, found in ends.items()}
         return await self.offsets(dict.fromkeys(wanted, end), isolation)
+
+    async def lag(self, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+        """See Consumer.lag. Partitions that a group takes away meanwhile are left out."""
+        if self.settings.config.isolation != "read_committed":
+            ends = await self.ends_of(positions, "latest")
+            return {one: max(0, end - positions[one]) for one, end in ends.items() if one in self.fetcher.cursors}
+        hidden = {one: cursor.hidden for one, cursor in self.fetcher.cursors.items() if one in positions}
+        starts = {one: offsets.unlisted_from(positions[one]) for one, offsets in hidden.items()}
+        for partition, found in (await self._committed_ends(starts)).items():
+            hidden[partition].tail = range(readable_end(found), found.offset)  # a seek may have replaced the cursor's
+            if (start := starts[partition]) is not None:
+                ranges = (range(one.start_offset, one.end_offset) for one in found.hidden)
+                hidden[partition].add(range(start, found.hidden_below), ranges)
+        return {one: hidden[one].records_from(positions[one]) for one in hidden if one in self.fetcher.cursors}
+
+    async def _committed_ends(
+        self, hidden_from: Mapping[TopicPartition, int | None]
+    ) -> dict[TopicPartition, FoundOffset]:
+        self.check_open()
+        ends = await find_ends(self.session, hidden_from, self.settings.config.request_timeout_ms)
+        for partition, found in ends.items():
+            if (cursor := self.fetcher.cursors.get(partition)) is not None:
+                cursor.hidden.tail = range(readable_end(found), found.offset)
+        return ends
 
     # -- topics and group
 

@@ -26,6 +26,8 @@ ISOLATIONS = {
     "read_committed": common_pb2.ISOLATION_READ_COMMITTED,
 }
 ATTEMPT_TIMEOUT_MS = 5_000
+Lookup: TypeAlias = Literal["earliest", "latest"] | Timestamp | pb.LatestOffset
+"""A position that a leader looks up. The message is "latest" with further questions."""
 OnFound: TypeAlias = Callable[[TopicPartition, pb.FoundOffset], None]
 """A callback that gets the whole answer of a leader for each offset that is found."""
 
@@ -50,7 +52,7 @@ class OffsetLookupResult(NamedTuple):
 
 async def list_offsets(
     session: ClientSession,
-    wanted: Mapping[TopicPartition, Literal["earliest", "latest"] | Timestamp],
+    wanted: Mapping[TopicPartition, Lookup],
     isolation: str,
     timeout_ms: int,
     on_found: OnFound | None = None,
@@ -85,7 +87,7 @@ async def list_offsets(
 
 async def ask_leaders(
     session: ClientSession,
-    wanted: Mapping[TopicPartition, Literal["earliest", "latest"] | Timestamp],
+    wanted: Mapping[TopicPartition, Lookup],
     isolation: str,
     on_found: OnFound | None = None,
 ) -> OffsetLookupResult:
@@ -152,10 +154,12 @@ def by_leader_node(
     return groups
 
 
-def _query(led: PartitionWithLeaderEpoch, position: Literal["earliest", "latest"] | Timestamp) -> pb.OffsetQuery:
+def _query(led: PartitionWithLeaderEpoch, position: Lookup) -> pb.OffsetQuery:
     query = pb.OffsetQuery(topic_id=led.topic_id, partition=led.partition.partition, leader_epoch=led.leader_epoch)
     if isinstance(position, Timestamp):
         query.timestamp_ms = position.ms
+    elif isinstance(position, pb.LatestOffset):
+        query.latest.CopyFrom(position)
     elif position == "earliest":
         query.earliest.SetInParent()
     else:
@@ -198,6 +202,24 @@ async def _ask(
         else:
             permanent_error = partition_error
     return OffsetLookupResult(offsets, retriable_error, permanent_error)
+
+
+async def find_ends(
+    session: ClientSession, hidden_from: Mapping[TopicPartition, int | None], timeout_ms: int
+) -> dict[TopicPartition, pb.FoundOffset]:
+    """Look up where the committed records of partitions end, and the hidden offsets from the given ones on.
+
+    Raises as `list_offsets` does.
+    """
+    found: dict[TopicPartition, pb.FoundOffset] = {}
+    wanted = {one: pb.LatestOffset(with_records_end=True, hidden_from=start) for one, start in hidden_from.items()}
+    await list_offsets(session, wanted, "read_committed", timeout_ms, found.__setitem__)
+    return {partition: found[partition] for partition in wanted}
+
+
+def readable_end(found: pb.FoundOffset) -> int:
+    """Return the offset after the last committed record, if the leader has told it, and else the one that it found."""
+    return found.records_end if found.HasField("records_end") else found.offset
 
 
 async def find_places(

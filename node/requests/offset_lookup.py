@@ -10,6 +10,7 @@ import grpc
 from penstock.node.cluster.forwarding import RETRIABLE, Effect, Forwarder, Owner, leader_of
 from penstock.node.partitions import Partition, TimestampAndOffset
 from penstock.node.process.clock import loop_s
+from penstock.node.requests.hidden_offsets import LISTED_BATCHES, hidden_among, records_end
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.tier_searches import TierSearches
 from penstock.protocol.errors import PenstockError, from_status, to_status
@@ -39,7 +40,8 @@ class LocalOffsetLookup:
 
         It waits `timeout_s` for new leaders, and `tier_timeout_s` for the searches in tiers.
         """
-        queries, find = request.queries, partial(self.find, isolation=request.isolation, deadline=loop_s() + timeout_s)
+        queries, listed = request.queries, LISTED_BATCHES // max(1, len(request.queries))
+        find = partial(self.find, isolation=request.isolation, deadline=loop_s() + timeout_s, listed_batches=listed)
         slow = {index: partial(find, query) for index, query in enumerate(queries) if self._may_search_tier(query)}
         answers: dict[int, pb.OffsetResult] = {}
 
@@ -71,25 +73,37 @@ class LocalOffsetLookup:
             return partition.may_search_tier(offset=query.offset)
         return partition.may_search_tier(timestamp_ms=query.timestamp_ms)
 
-    async def find(self, query: pb.OffsetQuery, isolation: int, deadline: float) -> pb.FoundOffset:
-        """Answer one query, or raise its error. The deadline is for a new leader, on the clock of `loop_s`."""
+    async def find(
+        self, query: pb.OffsetQuery, isolation: int, deadline: float, listed_batches: int = LISTED_BATCHES
+    ) -> pb.FoundOffset:
+        """Answer one query, or raise its error.
+
+        The deadline is for a new leader and for the search for hidden offsets, on the clock of `loop_s`.
+        """
         try:
             found = await self._find(query, isolation, deadline)
-            compacted_below, tombstones_below = self._compacted_below(query)
+            answer = pb.FoundOffset(
+                offset=found.offset, timestamp_ms=found.timestamp_ms, leader_epoch=found.leader_epoch
+            )
+            if query.HasField("latest"):
+                await self._describe_end(answer, query, deadline, listed_batches)
         except PenstockError as error:
             raise self._locator.explain(error, query.topic_id, query.partition) from None
-        return pb.FoundOffset(
-            offset=found.offset,
-            timestamp_ms=found.timestamp_ms,
-            leader_epoch=found.leader_epoch,
-            compacted_below=compacted_below,
-            tombstones_below=tombstones_below,
-        )
+        return answer
 
-    def _compacted_below(self, query: pb.OffsetQuery) -> tuple[int, int]:
-        if query.HasField("latest") and self._locator.topic_of(query.topic_id).config.compacts:
-            return self._locator.leader_of(query.topic_id, query.partition).compacted_below()
-        return 0, 0
+    async def _describe_end(self, answer: pb.FoundOffset, query: pb.OffsetQuery, deadline: float, batches: int) -> None:
+        """Add what only the answer for the latest offset has."""
+        partition, latest = self._locator.leader_of(query.topic_id, query.partition), query.latest
+        stable = answer.last_stable_offset = partition.last_stable_offset
+        if self._locator.topic_of(query.topic_id).config.compacts:
+            answer.compacted_below, answer.tombstones_below = partition.compacted_below()
+        if latest.with_records_end:
+            answer.records_end = await records_end(partition, stable, deadline)
+        if latest.HasField("hidden_from"):
+            offsets = range(latest.hidden_from, stable)
+            hidden, answer.hidden_below = await hidden_among(partition, offsets, batches, deadline)
+            answer.hidden.extend(pb.HiddenRange(start_offset=one.start, end_offset=one.stop) for one in hidden)
+        partition.latest(answer.leader_epoch, COMMITTED)  # raises if the leadership has ended during a search
 
     async def _find(self, query: pb.OffsetQuery, isolation: int, deadline: float) -> TimestampAndOffset:
         """Find one offset. Waits until a new leader knows its log end (rule 12 of replication-rules.md)."""

@@ -71,7 +71,10 @@ async def offsets_at(
     partitions: Iterable[int] | None = None,
     isolation: Isolation = "read_uncommitted",
 ) -> dict[int, int]:
-    """Return the offset of a position in each partition. An offset is returned as it is, even outside the log."""
+    """Return the offset of a position in each partition. An offset is returned as it is, even outside the log.
+
+    By default the records behind an open transaction count, as they must for a deletion.
+    """
     chosen = None if partitions is None else tuple(partitions)
     lookup = "latest" if isinstance(place, int) else place
     offsets = await admin.list_offsets(topic, lookup, partitions=chosen, isolation=isolation)

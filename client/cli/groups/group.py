@@ -144,6 +144,8 @@ def describe(settings: Settings, names: Names = None, group: GroupsOption = None
 def lag(settings: Settings, names: Names = None, group: GroupsOption = None, every: All = False) -> int:
     """Show the lag of groups, a line for each topic. Works for groups without members too.
 
+    The lag ends at an open transaction. The offsets from there on are held back until it ends.
+
     Exit code 1 if the leader of a partition did not answer.
 
     \b
@@ -329,7 +331,7 @@ def seek(  # noqa: PLR0913  the options of the command
     """Move the committed offsets of a group. Stop the group's members first.
 
     A time selects the first record with that timestamp or a later one. +N and -N are relative to the committed offset,
-    and stop at the start and the end of the log.
+    and stop at the start and the end of the log. A time and `latest` stop at an open transaction.
 
     \b
     Examples:

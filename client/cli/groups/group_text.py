@@ -24,7 +24,7 @@ MEMBER_COLUMNS = (
     *("member", "instance", "client", "host", "joined", "subscribed"),
     *("partitions", "coming", "giving_up"),
 )
-LAG_COLUMNS = ("group", "state", "topic", "partitions", "unknown", "lag", "lag_time")
+LAG_COLUMNS = ("group", "state", "topic", "partitions", "unknown", "lag", "lag_time", "held_back")
 GROUP_COLUMNS = ("group", "state", "members", "generation", "assignor", "coordinator")
 
 
@@ -66,7 +66,8 @@ def lag_text(lag: GroupLag) -> str:
         return "lag unknown"
     time = f" ({duration_text(lag.time_ms)})" if lag.time_ms else ""
     unknown = f", unknown in {lag.unknown} of its partitions" if lag.unknown else ""
-    return f"lag {lag.offsets:,}{time}{unknown}"
+    held_back = f", {lag.held_back:,} more held back by open transactions" if lag.held_back else ""
+    return f"lag {lag.offsets:,}{time}{held_back}{unknown}"
 
 
 def groups_table(groups: Sequence[GroupSummary]) -> OutputTable:
@@ -126,6 +127,8 @@ def partitions_table(group: GroupDescription, *, exact: bool) -> OutputTable:
         next_owner = moves.get((one.topic_id, one.partition))
         if note is None and next_owner is not None:
             note = f"to {next_owner if exact else names[next_owner]}"
+        if note is None and one.held_back:
+            note = f"{one.held_back} held back by an open transaction"
         owner = one.member_id if exact or one.member_id is None else names.get(one.member_id, one.member_id)
         time: Cell = one.lag_time_ms if exact or one.lag_time_ms is None else duration_text(one.lag_time_ms)
         committed = None if one.committed is None else one.committed.offset
@@ -152,7 +155,9 @@ def lag_table(groups: Sequence[GroupDescription], *, exact: bool) -> OutputTable
     for group in groups:
         for topic, lag in by_topic(group).items():
             time: Cell = lag.time_ms if exact or lag.time_ms is None else duration_text(lag.time_ms)
-            rows.append((group.group_id, group.state, topic, lag.partitions, lag.unknown, lag.offsets, time))
+            rows.append(
+                (group.group_id, group.state, topic, lag.partitions, lag.unknown, lag.offsets, time, lag.held_back)
+            )
     return OutputTable(LAG_COLUMNS, rows)
 
 
@@ -168,6 +173,7 @@ def _lag_fields(lag: GroupLag) -> dict[str, Any]:
         "partitions_unknown": lag.unknown,
         "lag": lag.offsets,
         "lag_time_ms": lag.time_ms,
+        "held_back": lag.held_back,
     }
 
 
@@ -194,6 +200,7 @@ def partition_document(one: GroupPartitionDescription) -> dict[str, Any]:
         "log_end_offset": one.log_end_offset,
         "lag": one.lag,
         "lag_time_ms": one.lag_time_ms,
+        "held_back": one.held_back,
     }
     if one.error is not None:
         document["error"] = error_document(one.error)

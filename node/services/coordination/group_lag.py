@@ -1,7 +1,8 @@
 """The lag of a group: its committed offsets compared with the log ends that the leaders report.
 
 Lag counts from the next record that can be read. So transaction markers and aborted records at the end of a log do not
-count. Records of an undecided transaction do count, because a reader waits for them.
+count. Records of an undecided transaction do count, because a reader waits for them. They and all later
+offsets are also counted on their own, as *held back*.
 """
 
 from collections import OrderedDict
@@ -76,20 +77,22 @@ class TierTimeCache:
                 self._seen.popitem(last=False)
 
 
-async def add_lag(
+async def add_lag(  # noqa: PLR0913 - the last one is a keyword
     group_id: str,
     rows: Sequence[pb.GroupPartition],
     leaders: LeaderOffsetFetcher,
     times: TierTimeCache,
     now_ms: int,
     timeout_s: float,
+    *,
+    with_ends: bool = False,
 ) -> None:
-    """Add log start and end to each row, and the lag if an offset is committed.
+    """Add log start and end to each row, and the lag if an offset is committed. `with_ends` adds `records_end`.
 
     If a leader does not answer, the row gets an error. If only a tier is slow or cannot be read, it lacks `lag_time`.
     Asks the leaders up to three times, each for `timeout_s`.
     """
-    bounds = await leaders.find([query for row in rows for query in _bound_queries(row)], timeout_s)
+    bounds = await leaders.find([query for row in rows for query in _bound_queries(row, with_ends)], timeout_s)
     behind: list[_LaggingPartition] = []
     for row, start, end in zip(rows, bounds[::2], bounds[1::2], strict=True):
         _add_bounds(row, start, end)
@@ -144,12 +147,13 @@ def _add_next(row: pb.GroupPartition, answer: OffsetOrError, now_ms: int) -> Non
         row.error.CopyFrom(to_status(answer))
         return
     row.lag = max(0, row.log_end_offset - answer.offset) if answer.HasField("timestamp_ms") else 0
+    row.held_back = min(row.held_back, row.lag)
     row.lag_time.FromMilliseconds(max(0, now_ms - answer.timestamp_ms) if row.lag else 0)
 
 
-def _bound_queries(row: pb.GroupPartition) -> Iterable[consumer.OffsetQuery]:
+def _bound_queries(row: pb.GroupPartition, with_records_end: bool) -> Iterable[consumer.OffsetQuery]:
     yield query_of(row.topic_id, row.partition, earliest=consumer.EarliestOffset())
-    yield query_of(row.topic_id, row.partition, latest=consumer.LatestOffset())
+    yield query_of(row.topic_id, row.partition, latest=consumer.LatestOffset(with_records_end=with_records_end))
 
 
 def _add_bounds(row: pb.GroupPartition, start: OffsetOrError, end: OffsetOrError) -> None:
@@ -160,5 +164,9 @@ def _add_bounds(row: pb.GroupPartition, start: OffsetOrError, end: OffsetOrError
     if isinstance(start, PenstockError) or isinstance(end, PenstockError):
         return
     row.log_start_offset, row.log_end_offset = start.offset, end.offset
+    if end.HasField("records_end"):
+        row.records_end = end.records_end
     if row.HasField("committed"):
         row.lag = max(0, end.offset - max(row.committed.offset, start.offset))
+        if end.HasField("last_stable_offset"):
+            row.held_back = min(row.lag, end.offset - end.last_stable_offset)

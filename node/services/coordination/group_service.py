@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from penstock.client.network.list_offsets import readable_end
 from penstock.node.cluster.forwarding import RETRY_S, Effect
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
@@ -34,7 +35,7 @@ from penstock.node.network.origins import host_of
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.threads import Work, in_thread
-from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, query_of
+from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher, query_of
 from penstock.node.requests.validation import check_transactions
 from penstock.node.services.coordination.acl_filter import show_group, show_history, show_offsets
 from penstock.node.services.coordination.group_lag import TierTimeCache, add_lag
@@ -157,9 +158,10 @@ async def _targets(
     partitions = sorted(chosen)
     to = request.WhichOneof("to")
     if to in {"earliest", "latest", "timestamp_ms"}:
-        position = {to: getattr(request, to)}
-        offsets = await leaders.find([query_of(*partition, **position) for partition in partitions], timeout_s)
-        answers = [answer if isinstance(answer, PenstockError) else answer.offset for answer in offsets]
+        position = {to: consumer.LatestOffset(with_records_end=True) if to == "latest" else getattr(request, to)}
+        queries = [query_of(*partition, **position) for partition in partitions]
+        offsets = await leaders.find(queries, timeout_s, COMMITTED)  # an open transaction may still commit
+        answers = [answer if isinstance(answer, PenstockError) else readable_end(answer) for answer in offsets]
         return dict(zip(partitions, answers, strict=True))
     bounds = await _bounds(partitions, leaders, timeout_s)
     return {partition: _within(request, bounds[partition], committed.get(partition)) for partition in partitions}
@@ -528,7 +530,7 @@ class GroupService:
         rows = partition_rows(group, coordinator.offsets(group.group_id), image.topics)
         if request.include_lag:
             timeout_s = min(LAG_TIMEOUT_S, LAG_SHARE * left_s)
-            await add_lag(group.group_id, rows, self._leaders, self._times, wall_ms(), timeout_s)
+            await add_lag(group.group_id, rows, self._leaders, self._times, wall_ms(), timeout_s, with_ends=True)
         core = coordinator.client_assigned.find(group.group_id)
         if core is not None and core.member_count:
             entry = client_assigned_summary(group, core, image)

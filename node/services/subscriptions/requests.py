@@ -46,7 +46,7 @@ class SubscribeOptions(NamedTuple):
 def options_of(request: pb.SubscribeRequest) -> SubscribeOptions:
     """Check a request. Raises INVALID_ARGUMENT, INVALID_SUBSCRIPTION, INVALID_GROUP_ID."""
     topics, pattern = _selection(request)
-    isolation = request.isolation if request.HasField("isolation") else common_pb2.ISOLATION_READ_UNCOMMITTED
+    isolation = request.isolation if request.HasField("isolation") else common_pb2.ISOLATION_READ_COMMITTED
     check_isolation(isolation)
     if request.latest and request.HasField("since"):
         raise _invalid("latest and since are set: reading can begin at one of them")

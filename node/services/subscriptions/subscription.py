@@ -12,8 +12,9 @@ from typing import Any
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.consumer.runtime import ConsumerRuntime
+from penstock.client.consumer.unread import partition_names
 from penstock.client.errors import CommitFailedError
-from penstock.client.records import CommitPoint, Record, TopicPartition
+from penstock.client.records import CommitPoint, Isolation, Record, TopicPartition
 from penstock.node.coordinators.group.membership.core import group_state
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.subscriptions import consuming
@@ -37,6 +38,8 @@ POLL_S = 0.5
 IDLE_POLL_S = 60.0
 """The poll timeout of other streams, since many short polls would overload a node. `SubscribeStreamHandler.look` wakes
 a stream that must end."""
+OPEN_TRANSACTION_MS = 5_000
+"""How long a stream with `until_end` and no group lets the transactions take that were open at its beginning."""
 
 
 class SubscriberAckHandler:
@@ -192,6 +195,7 @@ class SubscribeStreamHandler:
         self._client = client
         self._ends = EndOffsetTracker(reading)
         """For `until_end`: each partition's end when this stream first looked it up, or where compaction got to."""
+        self._next_check_ms = monotonic_ms() + OPEN_TRANSACTION_MS
         self.acknowledgements: SubscriberAckHandler | None = None
         if reading.group is not None:
             self.acknowledgements = SubscriberAckHandler(
@@ -217,6 +221,8 @@ class SubscribeStreamHandler:
             records = await self._reading.polling.poll(max_records, poll_s)
             self._client.check()
             await self._send(records)
+        if self.acknowledgements is None and (doubts := self._ends.doubts()):
+            raise PenstockError(Reason.SUBSCRIPTION_ENDED, f"{'; '.join(doubts)}. Subscribe again from the beginning")
         self._ends.warn()
 
     def look(self) -> None:
@@ -296,10 +302,23 @@ class SubscribeStreamHandler:
         partitions = self._reading.assignment()
         new = [partition for partition in partitions if partition not in self._ends.offsets]
         if new:
-            await self._ends.add(await self._reading.ends_of(new, "latest"))
+            # A group's next stream gets what lies behind an open transaction. Without a group, there is only this one.
+            isolation: Isolation | None = "read_uncommitted" if self.acknowledgements is None else None
+            await self._ends.add(await self._reading.ends_of(new, "latest", isolation))
         positions = {partition: self._reading.position(partition) for partition in self._reading.assignment()}
+        reached = await self._ends.reached(positions)
+        if self.acknowledgements is None and self._options.read_committed and monotonic_ms() >= self._next_check_ms:
+            await self._check_not_held_back({one: positions[one] for one in positions.keys() - reached})
         # The group may change the assignment while the leaders are asked.
-        return tuple(await self._ends.reached(positions)) == partitions == self._reading.assignment()
+        return tuple(reached) == partitions == self._reading.assignment()
+
+    async def _check_not_held_back(self, unfinished: Mapping[TopicPartition, int]) -> None:
+        """Raise SUBSCRIPTION_ENDED if all of these positions are at open transactions."""
+        stable = await self._reading.ends_of(unfinished, "latest", "read_committed")
+        self._next_check_ms = monotonic_ms() + round(1000 * LOOK_S)
+        if unfinished and all(position >= stable[one] for one, position in unfinished.items()):
+            text = f"an open transaction holds back the remaining records of {partition_names(unfinished)}"
+            raise PenstockError(Reason.SUBSCRIPTION_ENDED, f"{text}. Subscribe again, with `offsets` to go on")
 
     def _has_its_share(self) -> bool:
         """Whether the group has given this member its whole target assignment."""

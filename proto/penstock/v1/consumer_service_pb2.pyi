@@ -421,16 +421,31 @@ Global___EarliestOffset: _TypeAlias = EarliestOffset  # noqa: Y015
 
 @_typing.final
 class LatestOffset(_message.Message):
+    """Markers and the records of aborted transactions take offsets, and are hidden from readers of committed records. Nodes
+    before version 0.22 ignore both fields.
+    """
+
     DESCRIPTOR: _descriptor.Descriptor
 
+    WITH_RECORDS_END_FIELD_NUMBER: _builtins.int
+    HIDDEN_FROM_FIELD_NUMBER: _builtins.int
+    with_records_end: _builtins.bool
+    """Also find FoundOffset.records_end."""
+    hidden_from: _builtins.int
+    """Also list the hidden offsets from this one on, in FoundOffset.hidden."""
     def __init__(
         self,
+        *,
+        with_records_end: _builtins.bool = ...,
+        hidden_from: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_hidden_from", b"_hidden_from", "hidden_from", b"hidden_from"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hidden_from", b"_hidden_from", "hidden_from", b"hidden_from", "with_records_end", b"with_records_end"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__hidden_from: _TypeAlias = _typing.Literal["hidden_from"]  # noqa: Y015
+    _WhichOneofArgType__hidden_from: _TypeAlias = _typing.Literal["_hidden_from", b"_hidden_from"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__hidden_from) -> _WhichOneofReturnType__hidden_from | None: ...
 
 Global___LatestOffset: _TypeAlias = LatestOffset  # noqa: Y015
 
@@ -491,6 +506,10 @@ class FoundOffset(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     COMPACTED_BELOW_FIELD_NUMBER: _builtins.int
     TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
+    LAST_STABLE_OFFSET_FIELD_NUMBER: _builtins.int
+    RECORDS_END_FIELD_NUMBER: _builtins.int
+    HIDDEN_FIELD_NUMBER: _builtins.int
+    HIDDEN_BELOW_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """For a timestamp past the last record: the log end (high watermark or last stable offset)."""
     timestamp_ms: _builtins.int
@@ -504,6 +523,19 @@ class FoundOffset(_message.Message):
     """Likewise: tombstones below this offset may be gone. If it changes while a reader is below it, or the leader does, the
     reader may have a value and miss its tombstone.
     """
+    last_stable_offset: _builtins.int
+    """For the latest offset, whatever the isolation. Absent for nodes before version 0.22."""
+    records_end: _builtins.int
+    """The offset after the last record that readers of committed records get now. From here to the last stable offset, all
+    offsets are hidden.
+    """
+    hidden_below: _builtins.int
+    @_builtins.property
+    def hidden(self) -> _containers.RepeatedCompositeFieldContainer[Global___HiddenRange]:
+        """The hidden offsets from LatestOffset.hidden_from up to hidden_below, in order. The first range may begin earlier, and
+        those in a tier are left out. A request searches 100,000 batches at most: ask again from hidden_below for the rest.
+        """
+
     def __init__(
         self,
         *,
@@ -512,16 +544,52 @@ class FoundOffset(_message.Message):
         leader_epoch: _builtins.int = ...,
         compacted_below: _builtins.int = ...,
         tombstones_below: _builtins.int = ...,
+        last_stable_offset: _builtins.int | None = ...,
+        records_end: _builtins.int | None = ...,
+        hidden: _abc.Iterable[Global___HiddenRange] | None = ...,
+        hidden_below: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms", "timestamp_ms", b"timestamp_ms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_stable_offset", b"_last_stable_offset", "_records_end", b"_records_end", "_timestamp_ms", b"_timestamp_ms", "last_stable_offset", b"last_stable_offset", "records_end", b"records_end", "timestamp_ms", b"timestamp_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms", "compacted_below", b"compacted_below", "leader_epoch", b"leader_epoch", "offset", b"offset", "timestamp_ms", b"timestamp_ms", "tombstones_below", b"tombstones_below"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_stable_offset", b"_last_stable_offset", "_records_end", b"_records_end", "_timestamp_ms", b"_timestamp_ms", "compacted_below", b"compacted_below", "hidden", b"hidden", "hidden_below", b"hidden_below", "last_stable_offset", b"last_stable_offset", "leader_epoch", b"leader_epoch", "offset", b"offset", "records_end", b"records_end", "timestamp_ms", b"timestamp_ms", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_stable_offset: _TypeAlias = _typing.Literal["last_stable_offset"]  # noqa: Y015
+    _WhichOneofArgType__last_stable_offset: _TypeAlias = _typing.Literal["_last_stable_offset", b"_last_stable_offset"]  # noqa: Y015
+    _WhichOneofReturnType__records_end: _TypeAlias = _typing.Literal["records_end"]  # noqa: Y015
+    _WhichOneofArgType__records_end: _TypeAlias = _typing.Literal["_records_end", b"_records_end"]  # noqa: Y015
     _WhichOneofReturnType__timestamp_ms: _TypeAlias = _typing.Literal["timestamp_ms"]  # noqa: Y015
     _WhichOneofArgType__timestamp_ms: _TypeAlias = _typing.Literal["_timestamp_ms", b"_timestamp_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_stable_offset) -> _WhichOneofReturnType__last_stable_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__records_end) -> _WhichOneofReturnType__records_end | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__timestamp_ms) -> _WhichOneofReturnType__timestamp_ms | None: ...
 
 Global___FoundOffset: _TypeAlias = FoundOffset  # noqa: Y015
+
+@_typing.final
+class HiddenRange(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    start_offset: _builtins.int
+    end_offset: _builtins.int
+    """the offset after its last one"""
+    def __init__(
+        self,
+        *,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HiddenRange: _TypeAlias = HiddenRange  # noqa: Y015
 
 @_typing.final
 class SubscribeRequest(_message.Message):
@@ -553,9 +621,11 @@ class SubscribeRequest(_message.Message):
     only records that are written from now on
     """
     until_end: _builtins.bool
-    """End the stream after the records that exist now. In a group, it ends when they are acknowledged."""
+    """End the stream after the records that exist now. In a group, it ends when they are acknowledged, and leaves those
+    behind an open transaction to the next stream. Without a group, it ends with OK only if no record is missing.
+    """
     isolation: _common_pb2.Isolation.ValueType
-    """absent: READ_UNCOMMITTED"""
+    """absent: READ_COMMITTED, but READ_UNCOMMITTED on nodes before version 0.22"""
     text: _builtins.bool
     """Send keys and values that are UTF-8 as text, which is easier to read in JSON."""
     max_records: _builtins.int

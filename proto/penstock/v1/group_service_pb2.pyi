@@ -1215,6 +1215,8 @@ class GroupPartition(_message.Message):
     LAG_FIELD_NUMBER: _builtins.int
     LAG_TIME_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    HELD_BACK_FIELD_NUMBER: _builtins.int
+    RECORDS_END_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     topic: _builtins.str
     partition: _builtins.int
@@ -1225,6 +1227,10 @@ class GroupPartition(_message.Message):
     """its high watermark"""
     lag: _builtins.int
     """Offsets from the next record to read to the end. Markers and aborted records at the end do not count."""
+    held_back: _builtins.int
+    """The part of the lag from the first record of an open transaction on. Readers of committed records wait for it."""
+    records_end: _builtins.int
+    """as in FoundOffset. Absent for nodes before version 0.22"""
     @_builtins.property
     def committed(self) -> Global___CommittedOffset:
         """absent: none"""
@@ -1250,10 +1256,12 @@ class GroupPartition(_message.Message):
         lag: _builtins.int | None = ...,
         lag_time: _duration_pb2.Duration | None = ...,
         error: _status_pb2.Status | None = ...,
+        held_back: _builtins.int = ...,
+        records_end: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_log_end_offset", b"_log_end_offset", "_log_start_offset", b"_log_start_offset", "committed", b"committed", "error", b"error", "lag", b"lag", "lag_time", b"lag_time", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_log_end_offset", b"_log_end_offset", "_log_start_offset", b"_log_start_offset", "_records_end", b"_records_end", "committed", b"committed", "error", b"error", "lag", b"lag", "lag_time", b"lag_time", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "records_end", b"records_end"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_log_end_offset", b"_log_end_offset", "_log_start_offset", b"_log_start_offset", "committed", b"committed", "error", b"error", "lag", b"lag", "lag_time", b"lag_time", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "member_id", b"member_id", "partition", b"partition", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag", b"_lag", "_log_end_offset", b"_log_end_offset", "_log_start_offset", b"_log_start_offset", "_records_end", b"_records_end", "committed", b"committed", "error", b"error", "held_back", b"held_back", "lag", b"lag", "lag_time", b"lag_time", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "member_id", b"member_id", "partition", b"partition", "records_end", b"records_end", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag: _TypeAlias = _typing.Literal["lag"]  # noqa: Y015
     _WhichOneofArgType__lag: _TypeAlias = _typing.Literal["_lag", b"_lag"]  # noqa: Y015
@@ -1261,12 +1269,16 @@ class GroupPartition(_message.Message):
     _WhichOneofArgType__log_end_offset: _TypeAlias = _typing.Literal["_log_end_offset", b"_log_end_offset"]  # noqa: Y015
     _WhichOneofReturnType__log_start_offset: _TypeAlias = _typing.Literal["log_start_offset"]  # noqa: Y015
     _WhichOneofArgType__log_start_offset: _TypeAlias = _typing.Literal["_log_start_offset", b"_log_start_offset"]  # noqa: Y015
+    _WhichOneofReturnType__records_end: _TypeAlias = _typing.Literal["records_end"]  # noqa: Y015
+    _WhichOneofArgType__records_end: _TypeAlias = _typing.Literal["_records_end", b"_records_end"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__lag) -> _WhichOneofReturnType__lag | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__log_end_offset) -> _WhichOneofReturnType__log_end_offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__log_start_offset) -> _WhichOneofReturnType__log_start_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__records_end) -> _WhichOneofReturnType__records_end | None: ...
 
 Global___GroupPartition: _TypeAlias = GroupPartition  # noqa: Y015
 
@@ -1465,7 +1477,7 @@ class ResetOffsetsRequest(_message.Message):
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     timestamp_ms: _builtins.int
-    """of the first record with this time or a later one; the end where there is none"""
+    """of the first such record with this time or a later one; else the last stable offset"""
     offset: _builtins.int
     shift: _builtins.int
     """by this many offsets, within the log"""
@@ -1481,7 +1493,9 @@ class ResetOffsetsRequest(_message.Message):
     @_builtins.property
     def earliest(self) -> _consumer_service_pb2.EarliestOffset: ...
     @_builtins.property
-    def latest(self) -> _consumer_service_pb2.LatestOffset: ...
+    def latest(self) -> _consumer_service_pb2.LatestOffset:
+        """after the last committed record that no open transaction holds back"""
+
     def __init__(
         self,
         *,

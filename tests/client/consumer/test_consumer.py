@@ -217,9 +217,9 @@ async def test_an_error_from_before_a_seek_moves_nothing(cluster: Cluster, monke
         fetcher = consumer._runtime.fetcher
         cursor, find = fetcher.cursors[P0], fetcher._offset
 
-        async def find_late(cursor: PartitionCursor, to: Literal["earliest", "latest"]) -> int:
+        async def find_late(cursor: PartitionCursor, to: Literal["earliest", "latest"], isolation: str) -> int:
             await until(lambda: cursor not in fetcher._stream_of)
-            return await find(cursor, to)
+            return await find(cursor, to, isolation)
 
         monkeypatch.setattr(fetcher, "_offset", find_late)
         fetcher.failed(cursor, PenstockError(Reason.OFFSET_BELOW_START, "it was dropped"))

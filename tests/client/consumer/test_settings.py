@@ -28,7 +28,7 @@ OTHERS: ConsumerOptions = {
     "session_timeout_ms": 1_001,
     "rebalance_timeout_ms": 1_002,
     "max_poll_interval_ms": 1_003,
-    "isolation": "read_committed",
+    "isolation": "read_uncommitted",
     "on_divergence": "continue",
     "check_crc": False,
     "prefetch_bytes": 1_004,

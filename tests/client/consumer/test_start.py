@@ -12,7 +12,7 @@ from tests.client.consumer.test_consumer import P0, P1, fill, read
 from tests.client.reference_server import Cluster
 from tests.refusing import REFUSING
 
-NO_START = "name a start"
+NO_START = "assign it with a start"
 
 
 @pytest.mark.parametrize(("start", "first"), [("earliest", 0), ("latest", 50), (Timestamp(1023), 23)])
@@ -62,27 +62,36 @@ async def test_the_setting_takes_the_text_of_a_time(cluster: Cluster) -> None:
         Consumer(cluster.bootstrap(), topics="orders", start="-7")
 
 
-async def test_without_any_start_reading_begins_at_latest_and_python_warns_the_caller(cluster: Cluster) -> None:
+async def test_without_any_start_reading_raises_and_names_start(cluster: Cluster) -> None:
     cluster.create("orders")
     fill(cluster)
     async with Consumer(cluster.bootstrap()) as consumer:
         for assigning in (consumer.assign([P0]), consumer.assign_topics("orders")):
-            with pytest.warns(DeprecationWarning, match=NO_START) as told:
-                await assigning
-            assert [one.filename for one in told] == [__file__]
-            assert consumer.position(P0) == 50
-        await consumer.assign([])  # nothing begins anywhere
-        await consumer.assign({P0: 3})
+            await assigning
+            with pytest.raises(InvalidRequestError, match=NO_START):
+                consumer.position(P0)
+            with pytest.raises(InvalidRequestError, match=NO_START):
+                await anext(consumer)
 
 
-def test_the_blocking_consumer_warns_the_caller_too(served: ServedCluster) -> None:
+async def test_a_seek_stands_for_the_start(cluster: Cluster) -> None:
+    cluster.create("orders")
+    fill(cluster)
+    async with Consumer(cluster.bootstrap()) as consumer:
+        await consumer.assign([P0])
+        await consumer.seek(P0, 17)
+        assert consumer.position(P0) == (await anext(consumer)).offset == 17
+
+
+def test_the_blocking_consumer_needs_a_start_too(served: ServedCluster) -> None:
     served.cluster.create("orders")
     with blocking.Consumer(served.cluster.bootstrap()) as consumer:
-        with pytest.warns(DeprecationWarning, match=NO_START) as told:
-            consumer.assign([P0])
-        with pytest.warns(DeprecationWarning, match=NO_START) as also_told:
-            consumer.assign_topics("orders")
-        assert {one.filename for one in [*told, *also_told]} == {__file__}
+        consumer.assign([P0])
+        with pytest.raises(InvalidRequestError, match=NO_START):
+            consumer.poll(timeout=60)
+        consumer.assign_topics("orders")
+        with pytest.raises(InvalidRequestError, match=NO_START):
+            consumer.lag()
 
 
 async def test_start_error_raises_for_each_partition_and_a_seek_goes_on(cluster: Cluster) -> None:

@@ -37,7 +37,7 @@ from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM, NO_TIME, pack_m
 from penstock.storage.producers import ProducerState
 from penstock.storage.refusals import check_read, dropped
 from penstock.storage.reserve import ReserveBudget
-from penstock.storage.search import records_of
+from penstock.storage.search import hidden_ranges, records_of
 from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import ReserveUse
 
@@ -208,6 +208,13 @@ class MemoryLog(Log):
     def latest_time(self, end: int, *, committed: bool = False) -> Iterator[int]:
         """See Log."""
         yield max([-1, *(timestamp for _, timestamp in self._records(0, end, 0, committed))])
+
+    def hidden(self, start: int, end: int, limit: int) -> tuple[list[range], int]:
+        """See Log."""
+        row = self._present()
+        batches = row.batches[max(row.first, row.place(start + 1) - 1) : row.place(end)][:limit]
+        offsets = ((range(one.base_offset, one.last_offset + 1), one.header) for one in batches)
+        return hidden_ranges(start, offsets, row.is_aborted)
 
     def _records(self, start: int, end: int, timestamp_ms: int, committed: bool) -> Iterator[tuple[int, int]]:
         """Yield offsets and timestamps from the batches that are late enough."""

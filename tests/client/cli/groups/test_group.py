@@ -117,7 +117,7 @@ def test_a_group_is_described_for_programs(penstock: Penstock, groups: Groups) -
     done = penstock("group", "describe", "billing", "nope", "--format", "json")
     assert (done.code, done.json["errors"]["nope"]["reason"]) == (1, "UNKNOWN_GROUP")
     (group,) = done.json["groups"]
-    assert group["total"] == {"partitions": 3, "partitions_unknown": 1, "lag": 2, "lag_time_ms": 12_345}
+    assert group["total"] == {"partitions": 3, "partitions_unknown": 1, "lag": 2, "lag_time_ms": 12_345, "held_back": 0}
     assert group["members"][1]["instance_id"] == "static-1"
     assert group["members"][0]["partitions"][2] == {"topic": "orders", "partition": 2, "owned": True, "revoked": True}
     assert group["partitions"][0]["committed"]["offset"] == 8
@@ -129,9 +129,9 @@ def test_lag_is_summed_by_topic_and_fails_where_a_leader_is_silent(penstock: Pen
     assert (done.code, done.lines) == (
         0,
         [
-            ["GROUP", "STATE", "TOPIC", "PARTITIONS", "UNKNOWN", "LAG", "LAG_TIME"],
-            ["billing", "stable", "orders", "3", "0", "3", "12.3", "s"],
-            ["old", "empty", "orders", "2", "1", "6", "12.3", "s"],
+            ["GROUP", "STATE", "TOPIC", "PARTITIONS", "UNKNOWN", "LAG", "LAG_TIME", "HELD_BACK"],
+            ["billing", "stable", "orders", "3", "0", "3", "12.3", "s", "0"],
+            ["old", "empty", "orders", "2", "1", "6", "12.3", "s", "0"],
         ],
     )
     groups.unreachable.add(("orders", 2))

@@ -33,7 +33,8 @@ class PlayedLog:
         first_open = self.records.find("o")
         end = len(self.records) if isolation == UNCOMMITTED or first_open < 0 else first_open
         if query.WhichOneof("position") != "offset":
-            return consumer.FoundOffset(offset=0 if query.HasField("earliest") else end)
+            stable = len(self.records) if first_open < 0 else first_open
+            return consumer.FoundOffset(offset=0 if query.HasField("earliest") else end, last_stable_offset=stable)
         if query.offset > end:
             return PenstockError(Reason.OFFSET_ABOVE_END, "beyond")
         seen: Callable[[str], bool] = "r".__contains__ if isolation == COMMITTED else "rao".__contains__
@@ -66,6 +67,19 @@ async def test_lag_counts_from_the_next_record_that_can_be_read(records: str, co
     assert not row.HasField("error")
     assert (row.log_end_offset, row.lag) == (len(records), lag)
     assert row.lag_time.ToMilliseconds() == (NOW_MS - WRITTEN_MS if lag else 0)
+
+
+@pytest.mark.parametrize(
+    ("records", "committed", "lag", "held_back"),
+    [("rrrrm", 2, 3, 0), ("rrrroor", 2, 5, 3), ("rramoor", 2, 3, 3), ("rrooor", 4, 2, 2), ("rrooom", 5, 0, 0)],
+)
+async def test_an_open_transaction_holds_back_a_part_of_the_lag(
+    records: str, committed: int, lag: int, held_back: int
+) -> None:
+    row = pb.GroupPartition(topic_id=bytes(16), committed=pb.CommittedOffset(offset=committed))
+    leaders: Any = PlayedLog(records)
+    await add_lag("g", [row], leaders, times_of_tier(0), NOW_MS, 1.0)
+    assert (row.lag, row.held_back) == (lag, held_back)
 
 
 class TieredLog(PlayedLog):
