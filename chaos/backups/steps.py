@@ -58,6 +58,8 @@ PATIENCE_S = 180.0
 ASK_PATIENCE_S = 2.0
 STOP_PATIENCE_S = 20.0
 EXIT_USAGE = 2
+EXIT_PARTIAL = 10
+"""The backup is made, but is no restore point or lacks something. The checker judges what it has."""
 TOLD_CHARS = 600
 """How much of a failed command's output is recorded, from its end."""
 
@@ -196,7 +198,7 @@ class BackupSteps:
             process.kill()
         if process.code == EXIT_USAGE:
             raise WorkloadError(f"`penstock backup {command}` was called wrongly: {process.output}")
-        if process.code == 0:
+        if process.code == 0 or (command == "create" and process.code == EXIT_PARTIAL):
             result = _stated(process.output)
             self._recorder.complete(op, "operator", "ok", f, **result)
             if "backup" in result:

@@ -44,7 +44,7 @@ from penstock.client.backup.formats.backup_format import (
 from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans import state_kinds as kinds
-from penstock.client.backup.plans.backup_plan import chosen
+from penstock.client.backup.plans.backup_plan import absent, chosen
 from penstock.client.backup.plans.metadata_plan import MetadataEntries
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.tiers.tier_location import TierLocation
@@ -81,6 +81,8 @@ class BackupJob:
         """The backup, once it is made. `run` may raise afterwards, for what it lacks."""
         self._reader = PacedLogReader(cluster, self.progress, pace, now_ms)
         self._skips_missing = False
+        self._absent: list[str] = []
+        """The topics that were named, and do not exist."""
         self._attempt = BackupAttempt(is_last=False)
         # These are replaced when the run begins again.
         self.destination = self._new_destination()
@@ -91,6 +93,15 @@ class BackupJob:
     def has_tiers(self) -> bool:
         """Whether the repository is the cluster's `tier.location`, and in use as that."""
         return self.destination.has_tiers
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the backup that `run` has returned is a restore point with all that it should have.
+
+        Deleted topics and records that have expired or were processed do not count, nor that a mirror's copies have no
+        restore points.
+        """
+        return not (self._attempt.inexact or self._absent or self.progress.lost or self.progress.trimmed)
 
     @property
     def location(self) -> TierLocation:
@@ -143,8 +154,12 @@ class BackupJob:
         cluster_id = (await self.cluster.describe_cluster()).cluster_id
         all_topics = await self.cluster.list_topics()
         await destination.open(cluster_id, all_topics, takes_over=takes_over)
-        if patterns and not chosen([topic.name for topic in all_topics], patterns):
+        names = [topic.name for topic in all_topics]
+        if patterns and not chosen(names, patterns):
             raise BackupError(f"no topic matches {' or '.join(patterns)}")
+        self._absent = absent(names, patterns)
+        for name in self._absent:
+            self.progress.note(f"topic {name} is left out: it does not exist")
         async with leases.writing(self.repository, destination.former):
             destination.present = await destination.reusable(destination.former)
             manifest = destination.placed(await self._save_contents(cluster_id, patterns))
@@ -216,12 +231,15 @@ class BackupJob:
         for save in dict.fromkeys(step for _, step in reversed(kinds.walk(kinds.CopyTool.BACKUP, steps))):
             await save()
         await self._save_topics(before, saver)
-        if attempt.inexact or attempt.unread:  # a log may have got a later end, with later schemas
+        if attempt.inexact or attempt.unread or attempt.mirrored:  # a log may have got a later end, with later schemas
             await self._save_metadata()
+        self.progress.trimmed = attempt.trimmed
+        self.progress.is_overtaken |= bool(attempt.inexact)
         created_ms = self.cluster.now_ms()
         contents = attempt.metadata, attempt.topics, attempt.offsets, attempt.queues
         unread = [f"{some([*attempt.unread])} could not be read"] if attempt.unread else []
-        inexact = tuple(dict.fromkeys([*unread, *attempt.inexact.values()]))
+        copies = [f"topic {name!r} is a mirror's copy" for name in attempt.mirrored[:1]]
+        inexact = tuple(dict.fromkeys([*unread, *attempt.inexact.values(), *copies]))
         manifest = BackupManifest(name_at(created_ms), created_ms, cluster_id, *contents, inexact)
         return replace(manifest, is_incomplete=bool(unread), clusters=attempt.clusters, omitted=self._omitted())
 
@@ -244,6 +262,7 @@ class BackupJob:
         if found.held_up and (offsets or queues):
             offsets, queues = await saver.earlier_positions(found, offsets, queues)
         attempt.needed = positions.first_needed(offsets, attempt.first_jobs, found)
+        attempt.in_use = positions.lowest(offsets, attempt.first_jobs, found).keys()
         attempt.topics = await self._topic_saver.save(found)
         if attempt.found.held_up != found.held_up and (offsets or queues):  # a log has failed while it was read
             offsets, queues = await saver.earlier_positions(attempt.found, offsets, queues)
@@ -252,8 +271,7 @@ class BackupJob:
         offsets = await saver.after_deletions(offsets, [one for one in found.topics if one.name in names], saved)
         kept = [_clamped(one, saved[key[1]].end) for key, one in offsets.items() if one.topic in names]
         attempt.offsets, attempt.queues = tuple(kept), tuple(_within(queue, names) for queue in queues)
-        copies = [f"topic {one.name!r} is a mirror's copy" for one in found.topics if one.config.mirror]
-        attempt.inexact |= {why: why for why in copies[:1]}
+        attempt.mirrored = [one.name for one in found.topics if one.config.mirror]
 
     async def _save_metadata(self) -> None:
         entries = await self.cluster.read_metadata()

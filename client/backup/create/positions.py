@@ -89,14 +89,19 @@ def first_jobs(state: QueueStatePage) -> Iterator[tuple[LogId, int]]:
         yield LogId(one.topic_id, one.partition), one.jobs[0].offset if one.jobs else one.cursor
 
 
-def first_needed(offsets: GroupOffsets, jobs: Iterable[tuple[LogId, int]], found: BackupEnds) -> Mapping[LogId, int]:
-    """Return the first offset of each log that a group or a queue has yet to process.
+def lowest(offsets: GroupOffsets, jobs: Iterable[tuple[LogId, int]], found: BackupEnds) -> Mapping[LogId, int]:
+    """Return the lowest position of the groups and queues in each log that has one.
 
     A group that is below the start of its log does not count: it loses records with or without a restore.
     """
     positions = [(log, one.offset) for (_, log), one in offsets.items() if one.offset >= found.ends[log].log_start]
     positions += [(log, max(offset, found.ends[log].log_start)) for log, offset in jobs if log in found.ends]
-    return {log: offset for log, offset in sorted(positions, reverse=True) if offset < found.ends[log].end}
+    return dict(sorted(positions, reverse=True))
+
+
+def first_needed(offsets: GroupOffsets, jobs: Iterable[tuple[LogId, int]], found: BackupEnds) -> Mapping[LogId, int]:
+    """Return the first offset of each log that a group or a queue has yet to process."""
+    return {log: offset for log, offset in lowest(offsets, jobs, found).items() if offset < found.ends[log].end}
 
 
 def _at(committed: GroupOffsetBackup, offset: int) -> GroupOffsetBackup:

@@ -27,9 +27,11 @@ class BackupProgress:
     notes: list[str] = field(default_factory=list)
     """Messages for the operator."""
     is_overtaken: bool = False
-    """Whether the former backup may have what this one lacks: records trimmed meanwhile, or later positions."""
+    """Whether the former backup may have what this one lacks: trimmed records, later positions, a restore point."""
     lost: list[LostOffsets] = field(default_factory=list)
     """Records that are neither on the nodes' disks nor in their tier."""
+    trimmed: list[LostOffsets] = field(default_factory=list)
+    """Records that were deleted before the backup had read them, and had neither expired nor been processed."""
 
     def note(self, text: str) -> None:
         """Add a message, unless an earlier attempt has."""

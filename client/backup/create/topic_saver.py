@@ -131,6 +131,8 @@ class TopicSaver:
             self._progress.is_overtaken |= self._destination.tiers is None or not has_retention(extent.topic)
             deleted = LostOffsets(*extent.named, first, end - 1)
             self._progress.note(f"topic {deleted}: deleted while the backup ran, so it does not have them")
+            if not has_retention(extent.topic) and extent.log not in self._attempt.in_use:
+                self._attempt.trimmed.append(deleted)
 
     async def _save_unless_deleted(self, extent: PartitionRange, deleted: set[bytes]) -> None:
         """Save a log, or keep what was saved before, or add its topic to `deleted`."""

@@ -135,6 +135,11 @@ def chosen(names: Iterable[str], patterns: Sequence[str]) -> list[str]:
     return [name for name in names if not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)]
 
 
+def absent(names: Collection[str], patterns: Iterable[str]) -> list[str]:
+    """Return the patterns without wildcards that are not among the names."""
+    return [one for one in patterns if set("*?[").isdisjoint(one) and one not in names]
+
+
 class BackupPrunePlan(NamedTuple):
     """The objects to delete: first the manifests, then the rest, so that no backup is ever incomplete."""
 

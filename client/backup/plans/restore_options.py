@@ -77,3 +77,10 @@ class RestoreProgress:
     """The names of all that the restore adds, by the key of its kind."""
     left_out: dict[str, list[str]] = field(default_factory=dict)
     """The users, ACLs, quotas and schema rules that the cluster does not get, because it may lack them on purpose."""
+    lacks_wanted: bool = False
+    """Something else that was asked for is not restored: topics of other backups, schemas or quotas. A note says so."""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether all that was asked for is restored."""
+        return not (self.lost or self.lacks_metadata or self.lost_queues or self.lacks_wanted)

@@ -15,7 +15,7 @@ from penstock.client.backup.formats.backup_format import (
     TopicBackup,
     empty_batches,
 )
-from penstock.client.backup.plans.backup_plan import chosen
+from penstock.client.backup.plans.backup_plan import absent, chosen
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.health_advice import ATTACHING
@@ -103,7 +103,7 @@ def damage_in(restored: TopicDescription) -> list[LostOffsets]:
 def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[str, str]) -> list[TopicToRestore]:
     """Return the topics to be restored: those that match a pattern or are renamed, or all. Raises BackupError."""
     names = [topic.name for topic in manifest.topics]
-    unknown = [name for name in (*renames, *filter(set("*?[").isdisjoint, patterns)) if name not in names]
+    unknown = [*(name for name in renames if name not in names), *absent(names, patterns)]
     if unknown:
         raise BackupError(f"backup {manifest.name} has no topic {unknown[0]!r}")
     selected = {*chosen(names, [*patterns, *renames])}

@@ -128,6 +128,7 @@ class MetadataRestore:
     def _note_unsupported(self, kind: StateKind) -> None:
         if names := added_names(self._saved.commands[kind], ()):
             self._result.left_out[kind.key] = names
+            self._result.lacks_wanted = True
             text = f"warning: a node is older than 0.21, so these {kind.name} are left out: {some([*map(repr, names)])}"
             self._result.notes.append(f"{text}. After the upgrade, --metadata --skip-existing adds them")
 
@@ -225,6 +226,7 @@ class MetadataRestore:
         self._reserves_ids = bool(free)
         for one in sorted(needed - plan.ids):
             self._result.notes.append(f"topic {used[one]} has records with schema {one}, which is not restored")
+            self._result.lacks_wanted |= options.with_metadata or options.with_needed_schemas
         return plan
 
     def _subjects_for(self, needed: Collection[int]) -> set[str]:

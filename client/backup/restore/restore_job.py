@@ -133,10 +133,14 @@ class RestoreJob:
             now_ms = self._cluster.now_ms()
             self.result.notes += await save_later_records(self._repository, cluster_uuid, now_ms, topic_ids)
         manifest = await (self._repository.find(name) if name else self._default_backup(wishes, before))
+        elsewhere: list[str] = []
         if not manifest.topics:
-            self.say(await self._no_topic(manifest))
+            elsewhere = await self._tell_no_topic(manifest)
         elif manifest.omitted and not (wishes.topics or wishes.renames):
-            await self._tell_omitted(manifest)
+            elsewhere = await self._tell_omitted(manifest)
+        if elsewhere and not name:  # whoever names a backup asks for no more than it has
+            present = {topic.name for topic in await self._cluster.list_topics()}
+            self.result.lacks_wanted = not present.issuperset(elsewhere)
         return manifest
 
     async def _default_backup(self, options: RestoreOptions, before: BackupBefore | None) -> BackupManifest:
@@ -181,25 +185,29 @@ class RestoreJob:
         self.say(f"the backups after {other.name} are of this new cluster and have no topic, so that one is chosen")
         return other
 
-    async def _no_topic(self, manifest: BackupManifest) -> str:
+    async def _tell_no_topic(self, manifest: BackupManifest) -> list[str]:
+        """Name the latest backup that has topics. Return them if it is an earlier one."""
         having = await self._repository.latest_where(await self._repository.names(), lambda one: bool(one.topics))
         advice = "No backup here has any" if having is None else f"The latest that has some: --backup {having.name}"
-        return f"warning: backup {manifest.name} has no topic, so no record is restored. {advice}"
+        self.say(f"warning: backup {manifest.name} has no topic, so no record is restored. {advice}")
+        return [] if having is None or having.name > manifest.name else [topic.name for topic in having.topics]
 
-    async def _tell_omitted(self, manifest: BackupManifest) -> None:
-        """Name the earlier backups with the topics that this one has left out."""
-        omitted = {*(manifest.omitted or ())}
+    async def _tell_omitted(self, manifest: BackupManifest) -> list[str]:
+        """Name the earlier backups with the topics that this one has left out. Return those topics."""
+        omitted, elsewhere = {*(manifest.omitted or ())}, []
         names = [name for name in await self._repository.names() if name < manifest.name][-MAX_EARLIER:]
 
         def has_some(one: BackupManifest) -> bool:
             return any(topic.topic_id in omitted for topic in one.topics)
 
         while omitted and (having := await self._repository.latest_where(names, has_some)) is not None:
-            topics = some([one.name for one in having.topics if one.topic_id in omitted])
+            topics = [one.name for one in having.topics if one.topic_id in omitted]
+            elsewhere += topics
             advice = f"Restore them afterwards with --backup {having.name} --skip-existing"
-            self.say(f"warning: backup {manifest.name} has left out these topics: {topics}. {advice}")
+            self.say(f"warning: backup {manifest.name} has left out these topics: {some(topics)}. {advice}")
             omitted.difference_update(one.topic_id for one in having.topics)
             names = [name for name in names if name < having.name]
+        return elsewhere
 
     async def _holder(self) -> str:
         """Return the name under which restores into this cluster hold their backups."""

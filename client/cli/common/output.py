@@ -21,6 +21,8 @@ EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_UNHEALTHY = 10
+"""Also for a job that is done only in part."""
+EXIT_INTERRUPTED = 130
 WATCH_INTERVAL_S = 2.0
 _BOLD, _PLAIN = "\033[1m", "\033[0m"
 

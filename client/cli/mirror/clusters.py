@@ -14,10 +14,9 @@ from typing import Any, cast
 
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.cli.common.hangup import survive_hangups
-from penstock.client.cli.common.output import say
+from penstock.client.cli.common.output import EXIT_INTERRUPTED, say
 from penstock.client.cli.mirror.source_options import PREFIX, SourceOptions
 from penstock.client.cli.settings import Settings, address_mapping
-from penstock.client.cli.tools.backup import EXIT_INTERRUPTED
 from penstock.client.errors import RequestTimeoutError, TlsError
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.kafka import open_kafka_source

@@ -10,7 +10,7 @@ import typer
 
 from penstock.client import InvalidRequestError
 from penstock.client.cli.common.arguments import bytes_option
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, say, show_json
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, say, show_json
 from penstock.client.cli.mirror.clusters import OpenSource, open_source, with_target
 from penstock.client.cli.mirror.lock_schemas import NO_REGISTRY, lacks_registry
 from penstock.client.cli.mirror.preview_text import show_preview
@@ -18,7 +18,7 @@ from penstock.client.cli.mirror.progress import show_progress
 from penstock.client.cli.mirror.refusals import watch_credentials
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
 from penstock.client.cli.settings import Settings, command
-from penstock.client.cli.tools.backup import EXIT_INTERRUPTED, Topics, pairs_option, size_text
+from penstock.client.cli.tools.backup import Topics, pairs_option, size_text
 from penstock.client.mirror.copier import DEFAULT_MEMORY_BYTES, CopyOptions
 from penstock.client.mirror.errors import MirrorError, MirrorReplacedError
 from penstock.client.mirror.preview import preview_mirror

@@ -13,6 +13,7 @@ import typer
 
 from penstock.client.cli.common.arguments import Names
 from penstock.client.cli.common.output import (
+    EXIT_INTERRUPTED,
     EXIT_OK,
     EXIT_UNHEALTHY,
     Cell,
@@ -26,7 +27,6 @@ from penstock.client.cli.common.times import duration_text
 from penstock.client.cli.mirror.access_status import AccessStatus, access_status
 from penstock.client.cli.mirror.clusters import with_target
 from penstock.client.cli.settings import Format, Settings, command
-from penstock.client.cli.tools.backup import EXIT_INTERRUPTED
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.target import MirrorTarget
 from penstock.protocol.printable import command_line

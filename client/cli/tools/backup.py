@@ -22,7 +22,7 @@ from penstock.client.backup.create.backup_run import back_up
 from penstock.client.backup.create.clock_check import check_clock
 from penstock.client.backup.create.prune_job import KeptBackups
 from penstock.client.backup.errors import NAMED
-from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets
+from penstock.client.backup.formats.backup_format import BackupManifest, LostOffsets, merged
 from penstock.client.backup.locations import leases
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans.backup_times import BackupTime
@@ -33,7 +33,16 @@ from penstock.client.backup.restore.backup_choice import times_of
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.backup.restore.verify_job import Damage, leased_verify_job
 from penstock.client.cli.common.arguments import bytes_option
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
+from penstock.client.cli.common.output import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_OK,
+    EXIT_UNHEALTHY,
+    Cell,
+    OutputTable,
+    say,
+    show,
+)
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import parse_duration, time_text
 from penstock.client.cli.settings import Format, Settings, command
@@ -43,7 +52,6 @@ from penstock.client.cli.tools.backup_service import repeat
 from penstock.client.cli.tools.backup_times import before_fields, before_option, time_cell
 from penstock.protocol.printable import printable
 
-EXIT_INTERRUPTED = 130
 MIN_EVERY_MS = 1_000
 
 Place = Annotated[str, typer.Argument(metavar="PLACE", help="A folder, or s3://BUCKET/PREFIX.", show_default=False)]
@@ -161,8 +169,8 @@ def create(  # noqa: PLR0913  the options of the command
 
     Only what PLACE does not have yet is written. The cluster stays in use. If it is interrupted, run it again. If PLACE
     is the nodes' tier.location, old records of topics with remote_storage may then leave the disks. If a partition
-    cannot be read, the others are saved, and the exit code is 1. Exit code 10: the backup is made, but a tier has lost
-    records.
+    cannot be read, the others are saved, and the exit code is 1. Exit code 10: the backup is made, but is no restore
+    point, or lacks a named topic, or records that were trimmed meanwhile or that a tier has lost.
 
     \b
     Examples:
@@ -202,7 +210,7 @@ def create(  # noqa: PLR0913  the options of the command
         if pruned and kept and not has_warned and (surplus := prune_job.surplus_warning(pruned.plan, kept)):
             has_warned = True
             say(surplus)
-        return EXIT_UNHEALTHY if progress.lost else EXIT_OK
+        return EXIT_OK if job.is_whole else EXIT_UNHEALTHY
 
     return with_cluster(settings, once) if every_ms is None else asyncio.run(repeat(settings, once, every_ms, place))
 
@@ -229,7 +237,7 @@ def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
 
 def _show_created(settings: Settings, manifest: BackupManifest, progress: BackupProgress, *, is_service: bool) -> None:
     document = {**_document(manifest), "written_bytes": progress.written_bytes, "notes": progress.notes}
-    document["lost"] = [one._asdict() for one in progress.lost]
+    document["lost"] = [one._asdict() for one in merged([*progress.lost, *progress.trimmed])]
     written = f"{count_text(progress.written_objects, 'object')} ({size_text(progress.written_bytes)}) written"
     if is_service:
         show(settings, document, f"backup {manifest.name}: {written}")
@@ -469,7 +477,8 @@ def restore(  # noqa: PLR0913  the options of the command
     """Restore topics with their records at the same offsets, and all else that a backup has.
 
     What exists is never changed. Stop the topics' groups first. If it is interrupted, run it again. Producers can write
-    to the topics when all is complete. Exit code 10: all is restored but what a damaged backup has lost.
+    to the topics when all is complete. Exit code 10: all is restored but what the output names, such as what a
+    damaged backup has lost, or topics that only earlier backups have.
 
     \b
     Examples:
@@ -537,7 +546,7 @@ def restore(  # noqa: PLR0913  the options of the command
         tables = [OutputTable(LostOffsets._fields, result.lost)] if result.lost else []
         lines = [f"{counts} {verb} from backup {manifest.name}", *added_lines(result.added), *_losses(result)]
         show(settings, document, *lines, *tables)
-        return EXIT_UNHEALTHY if result.lost or result.lacks_metadata or result.lost_queues else EXIT_OK
+        return EXIT_OK if result.is_whole else EXIT_UNHEALTHY
 
     return with_cluster(settings, once)
 

@@ -17,7 +17,7 @@ from penstock.client.bench.report import PERCENTILES, BenchmarkReport, LatencyMe
 from penstock.client.bench.runner import BenchmarkJob, BenchmarkProgress, BenchmarkRunner, TemporaryTopic
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan, BenchmarkPlanError
 from penstock.client.cli.common.arguments import ACKS, COMPRESSIONS
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, say, show
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, Cell, OutputTable, say, show
 from penstock.client.cli.settings import Settings, command
 from penstock.client.producer.options import MAX_CLIENT_BATCH_BYTES, ProducerOptions
 
@@ -140,7 +140,6 @@ def _bars(histogram: LatencyHistogram) -> list[tuple[Cell, ...]]:
 
 # ---- The commands and their options.
 
-EXIT_INTERRUPTED = 130
 DEFAULT_PARTITIONS = 6
 DEFAULT_SECONDS = 10.0
 DEFAULT_FILL = 1_000_000

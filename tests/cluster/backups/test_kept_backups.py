@@ -123,6 +123,10 @@ def test_what_is_deleted_trimmed_or_left_out_comes_back_runs_later(tmp_path, pen
             assert penstock(None, "verify", place, "--before", before)["backups"] == [name]
             penstock(cluster, "restore", place, "--before", before, "--rename", f"{topic}={topic}-again")
             assert values(cluster, f"{topic}-again") == [*range(100)]
+        admin.delete_topic("omitted")
+        assert "has left out these topics" in penstock(cluster, "restore", place, "--skip-existing", code=10)["said"]
+        penstock(cluster, "restore", place, "--skip-existing", "--backup", last["omitted"])
+        penstock(cluster, "restore", place, "--skip-existing")
 
 
 def test_a_time_is_refused_if_it_is_none_or_no_backup_is_before_it(tmp_path, penstock):

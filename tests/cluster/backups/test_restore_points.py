@@ -1,5 +1,7 @@
 """Backups of a real node whose programs act at the worst moments, and what a restore brings back."""
 
+import asyncio
+import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 
@@ -19,6 +21,7 @@ from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOption
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.reasons import Reason
 from tests.cluster.backups.test_tiered_topics import TIERED, read, tiered_cluster
+from tests.commands import exit_code
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -298,3 +301,48 @@ async def test_one_lost_attempt_shows_all_logs_that_deletion_overtakes(site, mon
     monkeypatch.setattr(topic_saver, "PARTITIONS_AT_ONCE", 1)
     monkeypatch.setattr(LogSaver, "save", slowly)
     assert ((await site.back_up()).inexact, next(positions)) == ((), 3)
+
+
+# ---- The exit code of `penstock backup create`.
+
+
+async def create(site, capsys, *options):
+    """Run the command, and return its exit code and its document."""
+    words = ("backup", "create", site.location, *options, "-b", site.cluster.bootstrap, "--format", "json")
+    code = await asyncio.to_thread(exit_code, *words)
+    return code, json.loads(capsys.readouterr().out)
+
+
+async def test_a_backup_without_a_restore_point_exits_with_10_and_keeps_the_one_before(site, capsys, monkeypatch):
+    await site.process("a")
+    async with site.transaction("open"):
+        code, exact = await create(site, capsys, "--keep", 1)
+    assert (code, exact["restore_point"]) == (0, True)
+    monkeypatch.setattr(BackupLeaders, "call", unknown)
+    code, inexact = await create(site, capsys, "--keep", 1)
+    assert (code, inexact["restore_point"]) == (10, False)
+    assert await BackupRepository(str(site.location)).names() == [exact["backup"], inexact["backup"]]
+
+
+@pytest.mark.parametrize(
+    ("config", "group_offset", "is_lost"),
+    [({}, None, True), ({}, 0, True), ({}, 3, False), ({"retention_ms": 10**12}, None, False)],
+    ids=["trimmed", "its group was passed before", "processed", "expired"],
+)
+async def test_offsets_that_are_trimmed_meanwhile_give_exit_code_10(site, capsys, config, group_offset, is_lost):
+    await site.admin.create_topic("passed", 1, 1, config)
+    await site.send("passed", *"abcd")
+    if group_offset is not None:
+        await site.admin.alter_offsets("plain", {TopicPartition("passed", 0): group_offset})
+    await site.admin.trim_topic("passed", 1)
+    site.before(TopicSaver, "save", lambda saver: saver._destination.cluster.trim_topic("passed", 3))
+    code, made = await create(site, capsys)
+    assert code == (10 if is_lost else 0)
+    assert made["lost"] == [{"topic": "passed", "partition": 0, "first_offset": 1, "last_offset": 2}] * is_lost
+    assert (made["restore_point"], len(made["notes"])) == (True, 1)
+
+
+async def test_a_named_topic_that_does_not_exist_gives_exit_code_10(site, capsys):
+    assert (await create(site, capsys, "--topics", "in", "--topics", "later-*"))[0] == 0
+    code, made = await create(site, capsys, "--topics", "in", "--topics", "uot")
+    assert (code, made["topics"], made["notes"]) == (10, 1, ["topic uot is left out: it does not exist"])

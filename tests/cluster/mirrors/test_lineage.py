@@ -36,8 +36,8 @@ class Topic:
     at: str
     name: str
 
-    def cli(self, *words):
-        assert run([*map(str, words), "--bootstrap-server", self.at]) == 0
+    def cli(self, *words, code=0):
+        assert run([*map(str, words), "--bootstrap-server", self.at]) == code
 
     def write(self, *numbers):
         """All records have one timestamp, so that only the lineage tells them apart."""
@@ -47,8 +47,8 @@ class Topic:
         with Admin(self.at) as admin:
             admin.delete_topic(self.name)
 
-    def save(self, folder):
-        self.cli("backup", "create", folder, "--topics", self.name)
+    def save(self, folder, code=0):
+        self.cli("backup", "create", folder, "--topics", self.name, code=code)
 
     def restored(self, folder, at, suffix):
         copy = Topic(at, self.name + suffix)
@@ -269,7 +269,7 @@ def test_a_backup_of_a_mirror_that_is_promoted_meanwhile(sites, first, tmp_path,
 
     monkeypatch.setattr(restore_point, "WAITS_MS", ())
     monkeypatch.setattr(BackupLeaders, "ends", promoted_before)
-    second.save(tmp_path / "backups")
+    second.save(tmp_path / "backups", code=10)  # without a pause it is no restore point
     programs.handle(second.restored(tmp_path / "backups", sites[1], "-copy"), 12)
 
 

@@ -546,6 +546,7 @@ async def test_older_nodes_get_the_rest_and_the_quotas_are_named(backup, limited
     result = await restore(target)
     assert (result.records, result.left_out) == (1, {"prefix_quotas": ["orders", "shop."]})
     assert "older than 0.21" in result.notes[0]
+    assert not result.is_whole
     # A tool of 0.20 sends them all the same, among the quotas of users.
     entries = [encode(one) for one in commands_of(limited.image) if one.HasField("alter_quotas")]
     assert [text[-8:] for text in await target.restore_metadata(entries, validate_only=False)] == [
