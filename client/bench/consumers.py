@@ -34,7 +34,7 @@ class ThroughputConsumer:
         self._partitions = partitions
         self._form = form
         self._timeout_s = timeout_s
-        self._options: ConsumerOptions = {"request_timeout_ms": int(timeout_s * 1000)}
+        self._options: ConsumerOptions = {"request_timeout_ms": int(timeout_s * 1000), "isolation": "read_uncommitted"}
 
     async def read(self, *, seconds: float | None = None, records: int | None = None) -> BenchmarkCounters:
         """Read to the current end of the log, or until a limit. Time is measured from assignment to the last record.
@@ -95,7 +95,7 @@ class EndToEndLatencyConsumer:
         self._run_id = bytes.fromhex(run_id)
         self._topic = topic
         self._timeout_s = timeout_s
-        self._consumer = Consumer(servers, request_timeout_ms=int(timeout_s * 1000))
+        self._consumer = Consumer(servers, request_timeout_ms=int(timeout_s * 1000), isolation="read_uncommitted")
         self._wanted: int | None = None
         self._reached = asyncio.Event()
 

@@ -1,11 +1,12 @@
 """Copies one topic into another for `penstock topic copy`, in transactions that also commit the source's offsets.
 
 So after any interruption the next run goes on where the last committed transaction ended: for `read_committed`
-consumers, no record is lost or duplicated.
+consumers, no record is lost or duplicated. Only records that are deleted before they are read are missing: see `gaps`.
 """
 
 import asyncio
 import logging
+import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -13,8 +14,15 @@ from penstock.client.admin import Admin
 from penstock.client.admin.descriptions import TopicConfig, TopicDescription
 from penstock.client.consumer import Consumer
 from penstock.client.consumer.end_offsets import EndOffsetTracker
+from penstock.client.copying.gaps import CopyGaps
 from penstock.client.copying.merge_queue import TimestampMergeQueue
-from penstock.client.errors import BufferFullError, InvalidRequestError, TransactionAbortedError, UnknownTopicError
+from penstock.client.errors import (
+    BufferFullError,
+    InvalidRequestError,
+    OffsetOutOfRangeError,
+    TransactionAbortedError,
+    UnknownTopicError,
+)
 from penstock.client.producer import Producer
 from penstock.client.producer.transaction import Transaction
 from penstock.client.records import Record, TopicPartition
@@ -37,15 +45,29 @@ _LOG = logging.getLogger("penstock.client")
 
 
 class TopicCopier:
-    """The loop that copies a topic. Uses a consumer that is alone in its group, and a transactional producer."""
+    """The loop that copies a topic. Uses a transactional producer, and a consumer that is alone in its group.
+
+    The consumer must read committed records, and have no `start`: with one, it would skip deleted records unnoticed.
+    """
 
     def __init__(
-        self, consumer: Consumer, producer: Producer, source: str, target: str, parts: Mapping[int, range]
+        self,
+        consumer: Consumer,
+        producer: Producer,
+        source: str,
+        target: str,
+        parts: Mapping[int, range],
+        gaps: CopyGaps | None = None,
     ) -> None:
         """`parts` has the range to copy of each partition, from the committed offset to the log end at the start."""
         self.copied = 0
         """Records in committed transactions."""
+        self.gaps = gaps or CopyGaps({}, {})
+        """The offsets that were deleted before this run or an earlier one had read them."""
+        self.held_up: list[TopicPartition] = []
+        """The partitions in which an open transaction has ended the run."""
         self._consumer = consumer
+        self._tracker = EndOffsetTracker.of(consumer)
         self._producer = producer
         self._source = source
         self._target = target
@@ -68,31 +90,56 @@ class TopicCopier:
 
     @property
     def is_done(self) -> bool:
-        """Whether all parts are copied."""
+        """Whether the ends of all parts are reached."""
         return all(self._offsets[at] >= end for at, end in self._ends.items())
 
-    async def run(self, *, follows: bool) -> None:
+    @property
+    def doubts(self) -> list[str]:
+        """What compaction may have removed before this run had read it."""
+        return self._tracker.doubts()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the target has all that was written to the source before the run."""
+        return self.is_done and not self.gaps.count and not self.doubts
+
+    async def run(self, *, follows: bool, patience_s: float = math.inf) -> None:
         """Copy the ranges in `parts`. With `follows`, go on with newer records until stopped.
 
+        Without `follows`, it also ends if an open transaction in the source has held it up for `patience_s`.
         Raises the errors of transactions.
         """
         if (group := self._consumer._runtime.group) is not None:  # noqa: SLF001 - it is hidden only from applications
             group.is_returning = False  # the member is static only so that it can replace a run that was killed
-        aborts, ends = 0, EndOffsetTracker.of(self._consumer)
+        aborts, ends, clock = 0, self._tracker, asyncio.get_running_loop().time
         await ends.add({TopicPartition(self._source, at): end for at, end in self._ends.items()})
-        while not self._is_stopped and (follows or not self.is_done):
+        left, moved_s = self._left(), clock()
+        while not self._is_stopped and not self.held_up and (follows or not self.is_done):
             try:
                 await self._transaction()
                 aborts = 0
             except TransactionAbortedError as error:  # the consumer is back at its committed offsets
                 self._queue.clear()
+                self.gaps.aborted()
                 aborts += 1
                 if aborts == MOST_ABORTS:
                     raise
                 _LOG.warning("%s; the same records are copied again", error)
             await ends.reached({one: self._offsets[one.partition] for one in ends.offsets})
             self._ends = {one.partition: end for one, end in ends.offsets.items()}
-        ends.warn()
+            if left != self._left():
+                left, moved_s = self._left(), clock()
+            elif not follows and clock() >= moved_s + patience_s:
+                self.held_up, moved_s = await self._at_open_transactions(), clock()
+
+    def _left(self) -> int:
+        return sum(max(0, end - self._offsets[at]) for at, end in self._ends.items())
+
+    async def _at_open_transactions(self) -> list[TopicPartition]:
+        """Return the partitions that are read up to an open transaction below their end."""
+        unread = [one for one in self._consumer.assignment() if not self._is_read(one.partition)]
+        stable = await self._consumer.end_offsets(unread, "read_committed")
+        return [one for one, end in stable.items() if self._offsets[one.partition] >= end]
 
     async def _transaction(self) -> None:
         clock = asyncio.get_running_loop().time
@@ -100,7 +147,7 @@ class TopicCopier:
         async with self._producer.transaction(self._consumer) as tx:
             while clock() < deadline_s and not self._is_stopped:
                 self._pause_those_ahead()
-                self._queue.add(await self._consumer.poll(POLL_RECORDS, POLL_S))
+                self._queue.add(await self._poll())
                 records = self._queue.take(self._parts, self._is_read)
                 await self._send(tx, records)
                 copied += len(records)
@@ -113,10 +160,27 @@ class TopicCopier:
             }
             await tx.commit_offsets(
                 self._consumer,
-                {TopicPartition(self._source, partition): next_offset for partition, next_offset in reached.items()},
+                {TopicPartition(self._source, at): self.gaps.point(at, offset) for at, offset in reached.items()},
             )
         self._offsets |= reached
+        self.gaps.committed(reached)
         self.copied += copied
+
+    async def _poll(self) -> list[Record]:
+        """Return the next records. Where they were deleted, go on at the first one that is left."""
+        try:
+            return await self._consumer.poll(POLL_RECORDS, POLL_S)
+        except OffsetOutOfRangeError as error:
+            if error.reason is not Reason.OFFSET_BELOW_START:
+                raise
+        for one, start in (await self._consumer.earliest_offsets(self._consumer.assignment())).items():
+            if deleted := range(self._consumer.position(one), start):
+                if self.gaps.skip(one.partition, deleted):
+                    _LOG.error(
+                        "%s-%d: offsets %d to %d were deleted before they were copied", *one, deleted[0], deleted[-1]
+                    )
+                await self._consumer.seek(one, start)
+        return []
 
     async def _send(self, tx: Transaction, records: Sequence[Record]) -> None:
         for number, (_, _, _, timestamp_ms, key, value, headers, _) in enumerate(records):

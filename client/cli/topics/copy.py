@@ -2,22 +2,33 @@
 
 import asyncio
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Annotated, Any, cast
 
 import typer
 
-from penstock.client import Admin, Consumer, Producer, TopicDescription, TopicPartition, UnknownGroupError
+from penstock.client import (
+    Admin,
+    CommittedOffset,
+    Consumer,
+    Producer,
+    TopicDescription,
+    TopicPartition,
+    UnknownGroupError,
+)
+from penstock.client.backup.calls.leaders import has_retention
 from penstock.client.cli.common.arguments import COMPRESSIONS, confirm
-from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
+from penstock.client.cli.common.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.consumer.unread import partition_names
 from penstock.client.copying.copier import TopicCopier, find_target
+from penstock.client.copying.gaps import CopyGaps, lost_in
 from penstock.client.producer.options import CompressionName
+from penstock.protocol.printable import command_line
 
-EXIT_INTERRUPTED = 130
 _SHOWN_NAME = 100
 """How many characters of a topic's name go into the group's name, which may have at most 249."""
 
@@ -50,7 +61,8 @@ def copy(
     """Copy a topic into another one, usually with more partitions. The records of each key stay in order.
 
     After an interruption, run the same command again: it goes on where it was. TO is created with the settings of FROM
-    if it does not exist.
+    if it does not exist. Exit code 10: records were deleted before they were copied, or an open transaction has held
+    the copy up for --timeout.
 
     \b
     Example: penstock topic copy orders orders-12 --partitions 12
@@ -68,12 +80,17 @@ def copy(
         endpoints = TopicCopyEndpoints(source_topic, destination.topic)
         if settings.dry_run:
             remaining = await _parts(admin, endpoints)
-            return _show(settings, endpoints, _length(remaining), is_complete=False)
+            lost = (await _gaps(admin, endpoints)).count
+            _show(settings, endpoints, _length(remaining), lost, is_complete=False)
+            return EXIT_OK
         if not destination.is_new:
             await _check_untouched(settings, admin, endpoints)
         return await _copy(settings, admin, endpoints, cast("CompressionName", compression), follow=follow)
 
-    return ask(settings, once)
+    try:
+        return ask(settings, once)
+    except asyncio.CancelledError:  # by a second signal
+        return _interrupted()
 
 
 def register(app: typer.Typer) -> None:
@@ -86,7 +103,8 @@ async def _check_untouched(settings: Settings, admin: Admin, endpoints: TopicCop
     if await _committed(admin, endpoints):
         return
     name = endpoints.target.name
-    starts, ends = await admin.list_offsets(name, "earliest"), await admin.list_offsets(name, "latest")
+    starts = await admin.list_offsets(name, "earliest")
+    ends = await admin.list_offsets(name, "latest", isolation="read_uncommitted")
     if any(start.offset < end.offset for start, end in zip(starts, ends, strict=False)):  # it may have grown
         confirm(
             settings, f"{name} has records that no known copy of {endpoints.source.name} wrote. Add the copy to them?"
@@ -110,27 +128,43 @@ async def _copy(
         topics=endpoints.source.name,
         instance_id=endpoints.name,  # the next run need not wait for a session timeout
         client_id="penstock-copy",
-        start="earliest",
         isolation="read_committed",
         auto_commit=False,
         request_timeout_ms=timeout_ms,
         address_map=settings.addresses,
     )
     async with producer:  # opened first, because that ends an open transaction of an earlier run
-        if not await _committed(admin, endpoints):
-            starts = await admin.list_offsets(endpoints.source.name, "earliest")
-            await admin.alter_offsets(
-                endpoints.name, {TopicPartition(one.topic, one.partition): one.offset for one in starts}
-            )
+        gaps = await (_gaps if await _committed(admin, endpoints) else _begin)(admin, endpoints)
         parts = await _parts(admin, endpoints)
         async with consumer:
-            copier = TopicCopier(consumer, producer, endpoints.source.name, endpoints.target.name, parts)
+            copier = TopicCopier(consumer, producer, endpoints.source.name, endpoints.target.name, parts, gaps)
             _on_signals(copier.stop)
             with ProgressBar(lambda: (copier.passed, f"{copier.copied:,} copied"), _length(parts)):
-                await copier.run(follows=follow)
-    _show(settings, endpoints, copier.copied, is_complete=copier.is_done)
-    if copier.is_done or follow:
-        return EXIT_OK
+                await copier.run(follows=follow, patience_s=settings.timeout_s)
+    _show(settings, endpoints, copier.copied, gaps.count, is_complete=copier.is_complete)
+    lacks = [*_lacks(endpoints, copier)]
+    for line in lacks:
+        say(f"penstock: {line}")
+    if not (copier.is_done or copier.held_up or follow):
+        return _interrupted()
+    return EXIT_UNHEALTHY if lacks else EXIT_OK
+
+
+def _lacks(endpoints: TopicCopyEndpoints, copier: TopicCopier) -> Iterator[str]:
+    """Yield why the copy is not complete, other than by an interruption, and what to do."""
+    source, target = endpoints.source.name, endpoints.target.name
+    if count := copier.gaps.count:
+        accept = command_line("penstock group seek", endpoints.name, options="--to +0")
+        lost = f"{count:,} offset{'s' * (count != 1)} of {source}"
+        yield f"{target} lacks {lost}, deleted before the copy got there. To accept that: `{accept}`"
+    for doubt in copier.doubts:
+        yield f"{doubt}. Delete {target}, and copy again while {source} is less busy"
+    if copier.held_up:
+        advice = "Run the same command again when it has ended; `penstock transaction list` shows it"
+        yield f"an open transaction in {partition_names(copier.held_up)} holds the rest back. {advice}"
+
+
+def _interrupted() -> int:
     say("penstock: interrupted; run the same command again to go on")
     return EXIT_INTERRUPTED
 
@@ -149,21 +183,40 @@ def _on_signals(stop: Callable[[], None]) -> None:
         loop.add_signal_handler(number, first)
 
 
-async def _committed(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, int]:
+async def _committed(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, CommittedOffset]:
     """Return how far the copy is in each partition. The result is empty if the copy has not begun."""
     try:
         offsets = await admin.group_offsets(endpoints.name)
     except UnknownGroupError:
         return {}
-    return {partition.partition: committed.offset for partition, committed in offsets.items()}
+    return {partition.partition: committed for partition, committed in offsets.items()}
+
+
+async def _starts(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, int]:
+    return {one.partition: one.offset for one in await admin.list_offsets(endpoints.source.name, "earliest")}
+
+
+async def _begin(admin: Admin, endpoints: TopicCopyEndpoints) -> CopyGaps:
+    """Commit the starts of the source's partitions for a new copy."""
+    name, starts = endpoints.source.name, await _starts(admin, endpoints)
+    await admin.alter_offsets(endpoints.name, {TopicPartition(name, at): start for at, start in starts.items()})
+    return CopyGaps({}, starts if has_retention(endpoints.source) else {})
+
+
+async def _gaps(admin: Admin, endpoints: TopicCopyEndpoints) -> CopyGaps:
+    """Return the gaps that a copy has so far. A partition without an offset was added later, so it began at 0."""
+    committed = await _committed(admin, endpoints)
+    starts = await _starts(admin, endpoints) if committed else {}
+    return CopyGaps(starts | {at: lost_in(one.metadata) for at, one in committed.items()}, {})
 
 
 async def _parts(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, range]:
-    """Return the range of offsets that is left to copy of each partition, up to its present end."""
-    committed, name = await _committed(admin, endpoints), endpoints.source.name
-    starts = {one.partition: one.offset for one in await admin.list_offsets(name, "earliest")}
-    ends = {one.partition: one.offset for one in await admin.list_offsets(name, "latest")}
-    begins = {at: max(start, committed.get(at, 0)) for at, start in starts.items()}
+    """Return the range of offsets that is left to copy of each partition, up to its high watermark."""
+    committed, starts = await _committed(admin, endpoints), await _starts(admin, endpoints)
+    latest = await admin.list_offsets(endpoints.source.name, "latest", isolation="read_uncommitted")
+    ends = {one.partition: one.offset for one in latest}
+    # An offset below the start stays, so that the copy meets the gap.
+    begins = {at: committed[at].offset if at in committed else start for at, start in starts.items()}
     return {at: range(begin, max(begin, ends[at])) for at, begin in begins.items()}
 
 
@@ -171,14 +224,13 @@ def _length(parts: Mapping[int, range]) -> int:
     return sum(map(len, parts.values()))
 
 
-def _show(settings: Settings, endpoints: TopicCopyEndpoints, records: int, *, is_complete: bool) -> int:
+def _show(settings: Settings, endpoints: TopicCopyEndpoints, records: int, lost: int, *, is_complete: bool) -> None:
     names = (endpoints.source.name, endpoints.target.name)
     counts = [len(one.partitions) for one in (endpoints.source, endpoints.target)]
     labels = [f"{name} ({count} partition{'s' * (count != 1)})" for name, count in zip(names, counts, strict=True)]
     verb = "could copy up to" if settings.dry_run else "copied"
-    document = {"source": names[0], "target": names[1], "records": records}
+    document = {"source": names[0], "target": names[1], "records": records, "lost_offsets": lost}
     document |= {"is_complete": is_complete, "dry_run": settings.dry_run}
     table = OutputTable(("source", "target", "records"), [(*names, records)])
     line = f"{verb} {records:,} record{'s' * (records != 1)} from {labels[0]} to {labels[1]}"
     show(settings, document, table if settings.format is Format.TSV else line)
-    return EXIT_OK

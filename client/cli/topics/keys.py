@@ -70,6 +70,7 @@ async def count(settings: Settings, admin: Admin, topic: TopicDescription, wante
     async with Consumer(
         settings.servers(),
         start="earliest",
+        isolation="read_uncommitted",  # all records take room, and no transaction holds the count up
         address_map=settings.addresses,
         prefetch_bytes=memory,
         max_response_bytes=memory // 4,
@@ -91,7 +92,8 @@ async def _extents(admin: Admin, topic: TopicDescription) -> tuple[list[Partitio
             text = f"partition {one.partition} of {topic.name!r} has no leader, so its keys cannot be read"
             raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, f"{text}; see `penstock cluster health`")
     starts = {one.partition: one.offset for one in await admin.list_offsets(topic.name, "earliest")}
-    ends = {one.partition: one.offset for one in await admin.list_offsets(topic.name, "latest")}
+    latest = await admin.list_offsets(topic.name, "latest", isolation="read_uncommitted")
+    ends = {one.partition: one.offset for one in latest}
     logs = await PartitionLogSizes.of(admin, [topic], all_replicas=False)
     extents, sizes = [], {}
     for one in topic.partitions:

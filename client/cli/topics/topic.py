@@ -466,7 +466,8 @@ def _described(
 
 async def _offsets(admin: Admin, topic: TopicDescription) -> dict[int, tuple[int, int]]:
     first = {one.partition: one.offset for one in await admin.list_offsets(topic.name, "earliest")}
-    end = {one.partition: one.offset for one in await admin.list_offsets(topic.name, "latest")}
+    latest = await admin.list_offsets(topic.name, "latest", isolation="read_uncommitted")
+    end = {one.partition: one.offset for one in latest}
     return {partition: (first[partition], end[partition]) for partition in first.keys() & end.keys()}
 
 

@@ -55,12 +55,13 @@ def trim(  # noqa: PLR0913  the options of the command
     async def once(admin: Admin) -> int:
         old_starts = await admin.list_offsets(topic_name, "earliest", partitions=partition)
         topic_id = (await admin.describe_topic(topic_name)).topic_id  # it may be created anew during the question
-        points = await offsets_at(admin, topic_name, point, [one.partition for one in old_starts])
+        points = await offsets_at(admin, topic_name, point, [one.partition for one in old_starts], "read_uncommitted")
         new_starts = list(points.values())
         affected = await affected_by(settings, admin, {topic_name: RecordDeletion(points)})
         affected.warn(settings)
         if settings.dry_run:
-            latest = await admin.list_offsets(topic_name, "latest", partitions=points)  # after the goals: ends grow
+            # The ends come after the goals, since they grow.
+            latest = await admin.list_offsets(topic_name, "latest", partitions=points, isolation="read_uncommitted")
             return _show(
                 settings,
                 old_starts,

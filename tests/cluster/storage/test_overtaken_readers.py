@@ -119,7 +119,21 @@ async def test_rule_110_a_copy_reads_on(bootstrap, topic, monkeypatch):
     async with Producer(bootstrap, transactional_id=name) as producer, consumer:
         copier = TopicCopier(consumer, producer, topic.name, name, {0: range(END)})
         await copier.run(follows=False)
-    assert (copier.copied, copier.is_done) == (len(KEYS), True)
+    assert (copier.copied, copier.is_complete) == (len(KEYS), True)
+
+
+@pytest.mark.nightly
+async def test_a_copy_that_compaction_stays_ahead_of_is_not_complete(bootstrap, topic, monkeypatch):
+    monkeypatch.setattr(end_offsets, "MAX_MOVES", 0)
+    monkeypatch.setattr("penstock.client.copying.copier.POLL_RECORDS", 1)
+    await topic.admin.create_topic(name := new_name("copy"), 1)
+    await topic.overtake()
+    consumer = Consumer(bootstrap, group=name, topics=topic.name, auto_commit=False)
+    async with Producer(bootstrap, transactional_id=name) as producer, consumer:
+        copier = TopicCopier(consumer, producer, topic.name, name, {0: range(END)})
+        await copier.run(follows=False)
+    assert (copier.is_done, copier.is_complete) == (True, False)
+    assert "keys may be missing" in copier.doubts[0]
 
 
 @pytest.mark.nightly

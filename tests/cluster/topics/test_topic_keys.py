@@ -8,12 +8,14 @@ import signal
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partialmethod
 from pathlib import Path
 
 import confluent_kafka
 import pytest
 
-from penstock.client import Record, TopicPartition, blocking
+from penstock.client import Admin, Consumer, Record, TopicPartition, blocking
+from penstock.client.copying.copier import TopicCopier
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.keys import partition_of
@@ -250,6 +252,97 @@ def test_records_that_wait_for_those_of_an_open_transaction_are_not_passed_over(
             assert "run the same command again" in err
     penstock.text(*copy)
     assert [record.value for record in read(boot, "ordered")] == [b"0", b"1", b"2", b"3", b"4"]
+
+
+def values(boot: str, topic: str) -> list[bytes | None]:
+    return [record.value for record in read(boot, topic)]
+
+
+def test_a_copy_ends_at_an_open_transaction_and_its_next_run_goes_on(penstock: Commands, boot: str) -> None:
+    def copy(*options: object, code: int) -> tuple[int, bool]:
+        done = penstock.run("topic", "copy", "waiting", "waited", *options, "--format", "json", code=code)
+        assert ("open transaction" in done.err) == bool(code)
+        return done.json["records"], done.json["is_complete"]
+
+    with (
+        blocking.Admin(boot) as admin,
+        blocking.Producer(boot) as producer,
+        blocking.Producer(boot, transactional_id="stuck", transaction_timeout_ms=900_000) as stuck,
+    ):
+        admin.create_topic("waiting", 1)
+        producer.send_and_wait("waiting", b"before")
+        with stuck.transaction() as tx:
+            tx.send_and_wait("waiting", b"aborted")
+            tx.abort()
+        assert copy(code=0) == (1, True)
+        with stuck.transaction() as tx:
+            tx.send_and_wait("waiting", b"open")
+            producer.send_and_wait("waiting", b"behind")
+            with pytest.MonkeyPatch.context() as patch:  # a short --timeout would fail calls on a busy machine
+                patch.setattr(TopicCopier, "run", partialmethod(impatiently, TopicCopier.run))
+                assert copy(code=10) == (0, False)
+    assert copy(code=0) == (2, True)
+    assert values(boot, "waited") == [b"before", b"open", b"behind"]
+
+
+def test_an_open_transaction_hides_nothing_from_keys_describe_and_trim(penstock: Commands, boot: str) -> None:
+    with blocking.Admin(boot) as admin, blocking.Producer(boot, transactional_id="hiding") as producer:
+        admin.create_topic("hidden", 1)
+        with producer.transaction() as tx:
+            tx.send_and_wait("hidden", b"open", key=b"k")
+            assert penstock("topic", "keys", "hidden", "--all")["records_read"] == 1
+            (described,) = penstock("topic", "describe", "hidden", "--offsets")["topics"]
+            assert described["partitions"][0]["end_offset"] == 1
+            assert penstock("topic", "trim", "hidden", "--everything", "--dry-run")["offsets"] == 1
+
+
+async def impatiently(copier: TopicCopier, run, **options) -> None:
+    await run(copier, **options | {"patience_s": 0})
+
+
+def test_a_copy_that_a_trim_has_passed_stays_incomplete(penstock: Commands, boot: str) -> None:
+    def copy(code: int) -> tuple[int, int, bool]:
+        found = penstock.run("topic", "copy", "trimmed", "gapped", "--format", "json", code=code).json
+        return found["records"], found["lost_offsets"], found["is_complete"]
+
+    def publish(partition: int, *numbers: int) -> None:
+        for number in numbers:
+            producer.send_and_wait("trimmed", b"%d" % number, partition=partition)
+
+    with blocking.Admin(boot) as admin, blocking.Producer(boot) as producer:
+        admin.create_topic("trimmed", 1)
+        publish(0, 0, 1, 2)
+        admin.trim_topic("trimmed", 1)
+        assert copy(0) == (2, 0, True)
+        publish(0, 3, 4, 5)
+        admin.trim_topic("trimmed", 5)
+        assert copy(10) == (1, 2, False)
+        admin.add_partitions("trimmed", 2)
+        publish(1, 6, 7)
+        admin.trim_topic("trimmed", {1: 1})
+        assert copy(10) == (1, 3, False)
+    again = penstock.run("topic", "copy", "trimmed", "gapped", code=10)
+    assert "gapped lacks 3 offsets" in again.err
+    assert values(boot, "gapped") == [b"1", b"2", b"5", b"7"]
+
+
+@pytest.mark.parametrize(("config", "lost"), [({}, 2), ({"retention_ms": 10**12}, 0)], ids=["trimmed", "expired"])
+def test_records_that_are_deleted_when_a_copy_begins(penstock: Commands, boot: str, monkeypatch, config, lost) -> None:
+    source, target, enter = f"moving-{lost}", f"moved-{lost}", Consumer.__aenter__
+
+    async def after_a_trim(consumer: Consumer) -> Consumer:
+        async with Admin(boot) as admin:
+            await admin.trim_topic(source, 2)
+        return await enter(consumer)
+
+    with blocking.Admin(boot) as admin, blocking.Producer(boot) as producer:
+        admin.create_topic(source, 1, config=config)
+        for value in (b"a", b"b", b"c"):
+            producer.send_and_wait(source, value)
+    with monkeypatch.context() as patch:
+        patch.setattr(Consumer, "__aenter__", after_a_trim)
+        found = penstock.run("topic", "copy", source, target, "--format", "json", code=10 if lost else 0).json
+    assert (found["lost_offsets"], found["is_complete"], values(boot, target)) == (lost, not lost, [b"c"])
 
 
 def test_the_guide_shows_what_the_commands_do(penstock: Commands) -> None:
