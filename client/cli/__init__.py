@@ -12,7 +12,8 @@
 `nouns` imports them on demand, `options` and `settings` have the global options, and `common` what else they share.
 
 Results go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 failure of any item,
-2 wrong usage, 10 unhealthy, 11 a mirror was replaced, 130 interrupted. It imports nothing of the node.
+2 wrong usage, 10 unhealthy or done only in part, 11 a mirror was replaced, 130 interrupted. It imports nothing of
+the node.
 """
 
 import functools
@@ -81,12 +82,14 @@ def __getattr__(name: str) -> typer.Typer:
 
 def run(arguments: Sequence[str]) -> int:
     """Run one command line, report its errors, and return its exit code."""
+    code = None
     try:
         code = _command()(args=list(arguments), prog_name="penstock", standalone_mode=False)
         sys.stdout.flush()
     except Exception as error:
-        if (code := _report(error, as_json=_wants_json(arguments))) is None:
+        if (reported := _report(error, as_json=_wants_json(arguments))) is None:
             raise
+        code = reported or code  # a closed pipe does not undo a failure
     return code if isinstance(code, int) else 0
 
 

@@ -105,6 +105,8 @@ class Promotion:
     notes: list[str] = field(default_factory=list)
     late: list[str] = field(default_factory=list)
     """A sentence for each topic that has records at the source which are not here, or may have."""
+    lacks_queues: bool = False
+    """Whether queues stay at the source, because the nodes here are too old for them. A note says so."""
 
 
 class SchemaSource(SchemaCopier, SchemaPlanner, Protocol):
@@ -465,6 +467,7 @@ class PromotionJob:
         if self._options.with_groups:
             await self._persist(lambda: self._queues.follow(topics, planned), "queues are not copied", "Try again")
             _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
+            self.result.lacks_queues = bool(self._queues.left_out)
             notes = (*self._queues.left_out, *self._queues.notes, *self._queues.warnings)
             self.result.notes += [one for one in notes if one not in self.result.notes]
 

@@ -91,8 +91,8 @@ def promote(  # noqa: PLR0913  the options of the command
     """Copy the rest of mirrored topics, and make them writable. Stop their producers at the source first.
 
     It promotes all the named topics, or says why not yet. It cannot be undone. If it is interrupted, run it again. Exit
-    code 10: they are promoted, but the source has records that are not here. --force is for a source that is lost: it
-    says what may be missing, and asks.
+    code 10: they are promoted, but the source has records or queues that are not here. --force is for a source that is
+    lost: it says what may be missing, and asks.
 
     \b
     Examples:
@@ -155,7 +155,7 @@ async def _promote(
         _report_partial_promotion(list(result.ends), result.late)
         raise
     _show_promotion(settings, result, promoted, was_locked, addresses)
-    return EXIT_UNHEALTHY if result.late else EXIT_OK
+    return EXIT_UNHEALTHY if result.late or result.lacks_queues else EXIT_OK
 
 
 async def _write_denials(target: MirrorTarget, promoted: Sequence[str]) -> list[str]:

@@ -22,7 +22,7 @@ from penstock.client import (
 )
 from penstock.client.cli.common.arguments import bytes_option, confirm_on_terminal
 from penstock.client.cli.common.move_goals import EvenNodes, reach
-from penstock.client.cli.common.output import EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.reassignments import POLL_S, Wait, throttle_text
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.nodes.health import (
@@ -571,7 +571,12 @@ async def _show_voter_change(settings: Settings, admin: Admin, change: VoterChan
         except UnavailableError:
             continue
     _show(settings, cluster, change)
-    return EXIT_OK
+    is_accepted = settings.dry_run or cluster.voter_change == change
+    return EXIT_OK if is_accepted or _is_voter(cluster, change.node_id) == change.voter else EXIT_FAILED
+
+
+def _is_voter(cluster: ClusterDescription, node_id: int) -> bool:
+    return any(broker.voter for broker in cluster.brokers if broker.node_id == node_id)
 
 
 def _show(settings: Settings, cluster: ClusterDescription, requested: VoterChange | None = None) -> None:
@@ -645,7 +650,7 @@ def _result(cluster: ClusterDescription, requested: VoterChange, *, dry_run: boo
     if cluster.voter_change == requested:
         doing = "becoming a voter" if requested.voter else "giving up its vote"
         return f"{node} is {doing}; `penstock cluster voters` shows when it is done. Until then the voters are:"
-    is_voter = any(broker.voter for broker in cluster.brokers if broker.node_id == requested.node_id)
+    is_voter = _is_voter(cluster, requested.node_id)
     state = f"{node} is {'a' if is_voter else 'no'} voter"
     if is_voter == requested.voter:
         return f"{state} {'already' if dry_run else 'now'}"

@@ -20,7 +20,7 @@ import typer
 from penstock import __version__
 from penstock._build import commit
 from penstock.client import Admin, PenstockError
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, say, show
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.settings import Settings, command, home
 from penstock.client.local.cluster import DevCluster, DevClusterError
 from penstock.client.local.plan import HOST
@@ -181,6 +181,7 @@ def bundle(
 
     It has no records, passwords, tokens or private keys. It does have the names of topics, groups, clients and hosts. A
     dev cluster's logs and metrics are found by themselves; for other clusters, name them with --file and --metrics.
+    Exit code 10: the file is written, but a part is missing.
 
     \b
     Example: penstock debug bundle --file /var/log/penstock.log --metrics http://10.0.0.1:9464/metrics
@@ -205,7 +206,7 @@ def bundle(
         show(
             settings, document, f"{path} is written", OutputTable(("part", "bytes", "missing"), [*rows, *rows_missing])
         )
-        return EXIT_OK
+        return EXIT_UNHEALTHY if errors else EXIT_OK
 
     return ask(settings, once)
 

@@ -149,7 +149,8 @@ async def test_a_target_without_the_call_gets_no_queue_and_says_so(sites, monkey
     await sites.admin.create_queue(sites.name, [sites.name])
     async with sites.mirror():
         await sites.leaves_out(OLD_TARGET)
-    assert (await sites.promote()).notes == [OLD_TARGET]
+    promoted = await sites.promote()
+    assert (promoted.notes, promoted.lacks_queues) == ([OLD_TARGET], True)
     await has_settings(sites, None)
 
 

@@ -45,7 +45,8 @@ async def test_the_first_line_is_the_result(
         return SimpleNamespace(brokers=brokers, controller=1, voter_change=changing, topics=())
 
     admin: Any = SimpleNamespace(describe_cluster=describe_cluster)
-    await _show_voter_change(Settings(dry_run=dry_run), admin, change, wait=False)
+    code = await _show_voter_change(Settings(dry_run=dry_run), admin, change, wait=False)
+    assert code == (1 if "turned back" in first else 0)
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == first
     assert lines[-1].startswith(f"{voters} voters: the cluster survives")

@@ -41,7 +41,7 @@ def test_a_bundle_of_a_cluster_that_runs(served: ServedCluster, tmp_path: Path, 
     log, path = tmp_path / "node.log", tmp_path / "bundle.tar.gz"
     log.write_text(f"token {TOKEN}\n")
     options = ["-b", served.cluster.bootstrap(), "-o", str(path), "--file", str(log), "--file", str(tmp_path / "none")]
-    assert run(["debug", "bundle", *options, "--metrics", "file:///etc/passwd"]) == 0
+    assert run(["debug", "bundle", *options, "--metrics", "file:///etc/passwd"]) == 10
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     parts = _read(path)
     assert len(json.loads(parts["cluster.json"])["brokers"]) == 3
@@ -56,5 +56,5 @@ def test_a_bundle_of_a_cluster_that_runs(served: ServedCluster, tmp_path: Path, 
 
 def test_a_bundle_of_a_cluster_that_is_down(tmp_path: Path) -> None:
     path = tmp_path / "bundle.tar.gz"
-    assert run(["debug", "bundle", "-b", REFUSING, "-o", str(path)]) == 0
+    assert run(["debug", "bundle", "-b", REFUSING, "-o", str(path)]) == 10
     assert "cluster.json" in json.loads(_read(path)["missing.json"])
