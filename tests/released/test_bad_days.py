@@ -54,3 +54,10 @@ def test_the_stories_find_the_faults_of_releases(tmp_path: Path, release: str) -
     stories = [each for each in STORIES if release in header(each.program, "fails on")]
     failed = {each.story.program for each in play(stories, tmp_path, release) if each.failure}
     assert failed == {each.program for each in stories}
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(TIMEOUT_S)
+def test_the_transactions_find_the_fault_of_reading_uncommitted_records(tmp_path: Path) -> None:
+    stories = [each for each in STORIES if each.program.startswith("nightly_")]
+    assert all(each.failure for each in play(stories, tmp_path, "f43eb76", has_bad_day=False, forces_transactions=True))

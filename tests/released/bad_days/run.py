@@ -22,6 +22,8 @@ from tests.released.test_programs import new_plan
 from tests.waiting import wait_until
 
 TODAY, REDIS = "today", "redis"
+READ_UNCOMMITTED = {"3a1e8e4", "bfca847", "f43eb76"}
+"""The consumers of these releases get aborted records by default, so their stories have no transactions."""
 AT_ONCE = 10
 """The stories mostly wait. More would overload a busy machine at their start."""
 
@@ -39,7 +41,13 @@ def header(program: str, name: str) -> list[str]:
 
 
 def play(
-    stories: Sequence[Story], folder: Path, code: str = TODAY, *, is_timed: bool = False, has_bad_day: bool = True
+    stories: Sequence[Story],
+    folder: Path,
+    code: str = TODAY,
+    *,
+    is_timed: bool = False,
+    has_bad_day: bool = True,
+    forces_transactions: bool = False,
 ) -> list[Outcome]:
     """Play the stories on a new cluster. With a release as `code`, client, command line and nodes are its own."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "CELERY_"))}
@@ -55,7 +63,8 @@ def play(
     async def play_all(redis: str | None) -> list[Outcome]:
         turns = asyncio.Semaphore(AT_ONCE)
         async with Admin(bootstrap) as admin, Producer(bootstrap) as producer:
-            stage = Stage(bootstrap, admin, producer, folder, environment, redis, is_timed)
+            has_transactions = forces_transactions or code not in READ_UNCOMMITTED
+            stage = Stage(bootstrap, admin, producer, folder, environment, redis, is_timed, has_transactions)
 
             async def in_turn(story: Story) -> Outcome:
                 async with turns:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from penstock.client import Admin, Producer
 from tests.released.bad_days.database import Database
+from tests.released.bad_days.transactions import OtherProducer
 from tests.waiting import until
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -31,6 +32,8 @@ class Stage:
     """The path of a socket, if Celery's broker is Redis."""
     is_timed: bool
     """Good runs are measured, so their calls take a fixed time instead of waiting for each other."""
+    has_transactions: bool
+    """Another producer's transactions lie among the orders, in the stories that say so."""
 
 
 Step = Callable[["Scene"], Awaitable[None]]
@@ -58,6 +61,9 @@ class Scene:
         self.stage, self.admin, self.story = stage, stage.admin, story
         self.name = self.queue = story.name
         self.orders = set(range(story.orders))
+        self.ends_of_orders: dict[int, int] = {}
+        """The offset after the last of the `orders` that a story has sent, in each partition."""
+        self.other = OtherProducer(self)
         self.folder = stage.folder / self.name
         self.database = Database()
         self.environment = {**stage.environment, "TOPIC": self.name}

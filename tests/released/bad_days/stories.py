@@ -7,6 +7,7 @@ or a call that is slower than a stop.
 import asyncio
 import contextlib
 import http.client
+import math
 import signal
 import sqlite3
 import tempfile
@@ -34,6 +35,7 @@ MOST_NARROW_ROUNDS = 10
 """Enough for a worker that begins with one job and doubles their number, and for some stalls of the machine."""
 CALL_S = 0.5
 CRASHING_ORDER = 7
+IN_OPEN_TRANSACTION, BEHIND_IT = range(100, 104), range(104, 108)
 
 
 # ---- The work that waits
@@ -49,9 +51,29 @@ async def records(scene: Scene) -> None:
     await _send(scene, sorted(scene.orders))
 
 
-async def records_of_a_group(scene: Scene) -> None:
-    await records(scene)
-    await scene.admin.alter_offsets(scene.name, {TopicPartition(scene.name, number): 0 for number in range(2)})
+async def with_transactions(scene: Scene) -> None:
+    """Aborted transactions lie amid the orders and after them. An open one follows, and further orders behind that."""
+    if not scene.stage.has_transactions:
+        await records(scene)
+        return
+    await topics(scene)
+    await scene.other.start()
+    orders = sorted(scene.orders)
+    for half in (orders[: len(orders) // 2], orders[len(orders) // 2 :]):
+        await _send(scene, half)
+        await scene.other.abort_some()
+    await scene.other.begin(IN_OPEN_TRANSACTION)
+    await _write(scene, BEHIND_IT)
+
+
+def of_a_group(work: Step) -> Step:
+    """The group exists, and stands at the start."""
+
+    async def of_a_group(scene: Scene) -> None:
+        await work(scene)
+        await scene.admin.alter_offsets(scene.name, {TopicPartition(scene.name, number): 0 for number in range(2)})
+
+    return of_a_group
 
 
 async def jobs(scene: Scene) -> None:
@@ -352,6 +374,32 @@ async def serves(scene: Scene) -> None:
     await scene.stop(process)
 
 
+def and_after_the_commit(run: Step) -> Step:
+    """A run leaves the open transaction and what follows it to the next one, by which it is committed.
+
+    The logs then end in another aborted transaction.
+    """
+
+    async def and_after_the_commit(scene: Scene) -> None:
+        await run(scene)
+        if not scene.stage.has_transactions:
+            return
+        assert set(scene.database.saved) == scene.orders, f"it has saved {sorted(scene.database.saved)}"
+        await scene.until("nothing is left before the open transaction", scene.flaw, lambda flaw: not flaw)
+        scene.orders.update(IN_OPEN_TRANSACTION, BEHIND_IT)
+        late = (len(IN_OPEN_TRANSACTION) + len(BEHIND_IT)) // 2
+        scene.ends_of_orders = {partition: first + late for partition, first in scene.other.open_from.items()}
+        await scene.other.end()
+        await scene.other.abort_some()
+        await run(scene)
+        assert set(scene.database.saved) == scene.orders, f"it has saved {sorted(scene.database.saved)}"
+
+    return and_after_the_commit
+
+
+two_nights = and_after_the_commit(ends_by_itself)
+
+
 def in_batches(size: int, run: Step) -> Step:
     """The batches must be half full on average."""
 
@@ -406,8 +454,13 @@ async def takes_orders(scene: Scene) -> None:
 
 
 async def no_lag(scene: Scene) -> str:
-    offsets = [each.offset for each in (await scene.admin.group_offsets(scene.name)).values()]
-    return "" if sum(offsets) == len(scene.orders) else f"the group stands at {offsets}"
+    """The group stands after the last order, and not beyond the start of an open transaction."""
+    offsets = {each.partition: at.offset for each, at in (await scene.admin.group_offsets(scene.name)).items()}
+    limits = scene.other.open_from
+    if not all(end <= offsets.get(at, 0) <= limits.get(at, math.inf) for at, end in scene.ends_of_orders.items()):
+        return f"the group stands at {offsets}"
+    lag = await scene.admin.group_lag(scene.name)
+    return "" if lag.offsets == 0 else f"the group has {lag}"
 
 
 async def no_jobs(scene: Scene) -> str:
@@ -434,11 +487,16 @@ async def each_in_the_ledger_once(scene: Scene) -> str:
 
 async def _send(scene: Scene, orders: list[int]) -> None:
     scene.orders.update(orders)
+    scene.ends_of_orders |= await _write(scene, orders)
+
+
+async def _write(scene: Scene, orders: Iterable[int]) -> dict[int, int]:
+    """Give the offset after the last of these orders in each partition."""
     sent = []
     for order in orders:
         key = b"large" if order in LARGE_CUSTOMER else b"%d" % order
         sent.append(await scene.stage.producer.send(scene.name, b"%d" % order, key=key, partition=order % 2))
-    await asyncio.gather(*sent)
+    return {each.partition: each.offset + 1 for each in await asyncio.gather(*sent)}
 
 
 async def _members(scene: Scene) -> tuple[MemberDescription, ...]:
@@ -489,11 +547,11 @@ async def _post(scene: Scene, orders: Iterable[int]) -> None:
 STORIES = (
     # Those that wait longest begin first.
     Story("worker_that_crashes.py", jobs, a_job_kills_its_workers, serves, no_jobs, 20),
-    Story("nightly_by_empty_poll.py", records, two_kills_of_a_member, ends_by_itself, no_lag),
+    Story("nightly_by_empty_poll.py", with_transactions, two_kills_of_a_member, two_nights, no_lag),
     Story("celery_with_many_slots.py", tasks, two_kills_with(20), with_half_of(20, serves), no_jobs, 120),
     Story("worker_with_threads.py", jobs, two_kills_with(20), with_half_of(20, ends_by_itself), no_jobs, 120),
-    Story("own_offsets.py", records, two_kills_of_a_member, ends_by_itself, each_in_the_ledger_once),
-    Story("copy_in_transactions.py", records, two_kills_of_a_member, ends_by_itself, each_written_once),
+    Story("own_offsets.py", with_transactions, two_kills_of_a_member, two_nights, each_in_the_ledger_once),
+    Story("copy_in_transactions.py", with_transactions, two_kills_of_a_member, two_nights, each_written_once),
     Story("worker.py", jobs, two_kills_with(20), with_half_of(20, serves), no_jobs, 120),
     Story("worker_with_tasks.py", jobs, two_kills_with(20), with_half_of(20, serves), no_jobs, 120),
     Story("worker_with_processes.py", jobs, two_kills_with(4), with_half_of(4, serves), no_jobs),
@@ -502,19 +560,21 @@ STORIES = (
     Story("worker_in_batches.py", jobs, two_outages, in_batches(20, ends_by_itself), no_jobs, 120),
     Story("job_with_a_pool.py", jobs, a_call_hangs, serves, no_jobs, 10),
     Story("service.py", records, rebalance_with_a_backlog, serves, no_lag),
-    Story("nightly_by_lag.py", records, a_service_gives_up_a_partition, ends_by_itself, no_lag),
-    Story("nightly_by_lag.py", records, sigterm_with_a_backlog, ends_by_itself, no_lag),
-    Story("nightly_by_end_offsets.py", records, sigterm_with_a_backlog, ends_by_itself, no_lag),
-    Story("nightly_by_committed.py", records, sigterm_with_a_backlog, ends_by_itself, no_lag),
-    Story("cache_from_the_start.py", records, sigterm_and_a_new_database, serves, no_lag),
+    Story("nightly_by_lag.py", with_transactions, a_service_gives_up_a_partition, two_nights, no_lag),
+    Story("nightly_by_lag.py", with_transactions, sigterm_with_a_backlog, two_nights, no_lag),
+    Story("nightly_by_end_offsets.py", with_transactions, sigterm_with_a_backlog, two_nights, no_lag),
+    Story("nightly_by_committed.py", with_transactions, sigterm_with_a_backlog, two_nights, no_lag),
+    Story(
+        "cache_from_the_start.py", with_transactions, sigterm_and_a_new_database, and_after_the_commit(serves), no_lag
+    ),
     Story("seek_back_in_a_handler.py", records, a_late_order_fails_once, serves, no_lag),
     Story("web_shop.py", a_port, web_workers_are_killed, takes_orders, each_written_once),
     Story("web_shop_with_hooks.py", a_port, web_workers_are_killed, takes_orders, each_written_once),
-    Story("nightly_by_lag.py", records, a_key_fails, ends_by_itself, no_lag),
-    Story("nightly_by_end_offsets.py", records, a_key_fails, ends_by_itself, no_lag),
-    Story("nightly_by_committed.py", records, a_key_fails, ends_by_itself, no_lag),
-    Story("replay_by_commit.py", records_of_a_group, failure_and_a_new_database, ends_by_itself, no_lag),
-    Story("replay_by_command.sh", records_of_a_group, failure_and_a_new_database, ends_by_itself, no_lag),
+    Story("nightly_by_lag.py", with_transactions, a_key_fails, two_nights, no_lag),
+    Story("nightly_by_end_offsets.py", with_transactions, a_key_fails, two_nights, no_lag),
+    Story("nightly_by_committed.py", with_transactions, a_key_fails, two_nights, no_lag),
+    Story("replay_by_commit.py", of_a_group(records), failure_and_a_new_database, ends_by_itself, no_lag),
+    Story("replay_by_command.sh", of_a_group(with_transactions), failure_and_a_new_database, two_nights, no_lag),
     Story("batch_writer.py", records, two_outages, in_batches(20, serves), no_lag),
     Story("service_with_threads.py", records, sigterm_with_a_busy_pool, serves, no_lag),
     Story("seek_back_in_a_loop.py", records, hiccups_and_sigterm, serves, no_lag),
