@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from penstock.client.network.list_offsets import readable_end
 from penstock.node.cluster.forwarding import RETRY_S, Effect
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
@@ -158,10 +157,10 @@ async def _targets(
     partitions = sorted(chosen)
     to = request.WhichOneof("to")
     if to in {"earliest", "latest", "timestamp_ms"}:
-        position = {to: consumer.LatestOffset(with_records_end=True) if to == "latest" else getattr(request, to)}
+        position = {to: getattr(request, to)}
         queries = [query_of(*partition, **position) for partition in partitions]
         offsets = await leaders.find(queries, timeout_s, COMMITTED)  # an open transaction may still commit
-        answers = [answer if isinstance(answer, PenstockError) else readable_end(answer) for answer in offsets]
+        answers = [answer if isinstance(answer, PenstockError) else answer.offset for answer in offsets]
         return dict(zip(partitions, answers, strict=True))
     bounds = await _bounds(partitions, leaders, timeout_s)
     return {partition: _within(request, bounds[partition], committed.get(partition)) for partition in partitions}

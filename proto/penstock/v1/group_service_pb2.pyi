@@ -1477,7 +1477,7 @@ class ResetOffsetsRequest(_message.Message):
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     timestamp_ms: _builtins.int
-    """of the first such record with this time or a later one; else the last stable offset"""
+    """of the first committed record below that with this time or a later one; else as `latest`"""
     offset: _builtins.int
     shift: _builtins.int
     """by this many offsets, within the log"""
@@ -1494,7 +1494,7 @@ class ResetOffsetsRequest(_message.Message):
     def earliest(self) -> _consumer_service_pb2.EarliestOffset: ...
     @_builtins.property
     def latest(self) -> _consumer_service_pb2.LatestOffset:
-        """after the last committed record that no open transaction holds back"""
+        """the last stable offset: an open transaction is not skipped"""
 
     def __init__(
         self,

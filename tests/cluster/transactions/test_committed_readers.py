@@ -162,7 +162,7 @@ async def test_a_group_that_is_held_back_has_no_lag_and_shows_why(held: Ledger, 
 
 async def test_a_group_is_not_moved_past_an_open_transaction(held: Ledger) -> None:
     await held.admin.alter_offsets(held.name, {held.partition: 0})
-    for to, offset in (("latest", RECORDS_END), ("latest-1", RECORDS_END - 1), (Timestamp(2**50), STABLE)):
+    for to, offset in (("latest", STABLE), ("latest-1", STABLE - 1), (Timestamp(2**50), STABLE)):
         assert [one.offset for one in await held.admin.reset_offsets(held.name, to)] == [offset]
 
 
