@@ -15,6 +15,7 @@ from penstock.chaos.workload.process import MESSAGE_CHARS, Common, Process
 from penstock.client import Consumer, PenstockError, Producer
 from penstock.protocol.calls import from_call
 from penstock.v1 import consumer_service_pb2, producer_service_pb2
+from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
 from penstock.v1.consumer_service_pb2_grpc import ConsumerServiceStub
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 
@@ -83,7 +84,7 @@ class Team(Process):
 
     def subscribe(self, channel: grpc.aio.Channel, topic: str, **fields: Any) -> Any:
         """Call `Subscribe`, and return the stream."""
-        request = consumer_service_pb2.SubscribeRequest(topics=[topic], **fields)
+        request = consumer_service_pb2.SubscribeRequest(topics=[topic], isolation=ISOLATION_READ_UNCOMMITTED, **fields)
         stub: Any = ConsumerServiceStub(channel)
         return stub.Subscribe(request, wait_for_ready=True)
 

@@ -239,3 +239,15 @@ def test_a_search_skips_an_aborted_batch_between_two_that_it_reads(store: Store)
     append(store, log, batch(0, [2_000, 1]), written(2, 7), ended(3, 7, committed=False), batch(4, [2_000]))
     done(store, MoveStart(log, 0, 1))
     assert log.find_timestamp(1_000, 5, committed=True) == (4, 2_000)
+
+
+@pytest.mark.parametrize("is_settled", [False, True])
+def test_markers_and_aborted_batches_are_hidden(store: Store, is_settled: bool) -> None:
+    log = new_log(store)
+    append(store, log, batch(0), written(1, 7, count=2), written(3, 8), written(4, 7, 0, 2))
+    append(store, log, ended(5, 7, committed=False), ended(6, 8, committed=True), batch(7))
+    if is_settled:
+        settle(store)
+    assert log.hidden(0, 8, 100) == ([range(1, 3), range(4, 7)], 8)
+    assert log.hidden(2, 8, 3) == ([range(1, 3), range(4, 5)], 5)
+    assert log.hidden(7, 8, 100) == ([], 8)

@@ -152,7 +152,7 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
             await saver._leaders.ask([*saver._leaders._leased], ends_lease=True)
         await site.admin.alter_topic("out", {"min_compaction_lag_ms": 3_600_000})
         await site.send("out", "new", "new", size=800_000)
-        end = (await site.admin.list_offsets("out", "latest"))[0].offset
+        end = (await site.admin.list_offsets("out", "latest", isolation="read_uncommitted"))[0].offset
 
         async def has(field, offset):
             return getattr(await log(), field) >= offset

@@ -95,7 +95,7 @@ async def reasons_become(admin, wanted):
 
 
 async def offset_at(admin, topic, position):
-    return (await admin.list_offsets(topic, position))[0].offset
+    return (await admin.list_offsets(topic, position, isolation="read_uncommitted"))[0].offset
 
 
 def segments(location):

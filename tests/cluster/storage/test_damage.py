@@ -174,7 +174,7 @@ async def test_coordinators_go_on_and_write_again_what_is_given_up(start_cluster
             return [(await admin.describe_topic(each)).partitions[0].leader_epoch for each in internal]
 
         async def log_ends() -> list[int]:
-            return [(await admin.list_offsets(each))[0].offset for each in internal]
+            return [(await admin.list_offsets(each, isolation="read_uncommitted"))[0].offset for each in internal]
 
         before, epochs, ends = await known(), await leader_epochs(), await log_ends()
         with (config.store_dir / "data.mdb").open("r+b", buffering=0) as file:

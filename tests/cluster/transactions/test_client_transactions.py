@@ -172,7 +172,7 @@ async def is_ended(boot: str, name: str) -> bool:
     """Whether no transaction is open in the topic."""
     async with Admin(boot) as admin:
         stable = await admin.list_offsets(name, "latest", isolation="read_committed")
-        return stable == await admin.list_offsets(name, "latest")
+        return stable == await admin.list_offsets(name, "latest", isolation="read_uncommitted")
 
 
 async def test_a_topic_that_is_deleted_in_the_middle_holds_up_nothing(boot: str) -> None:

@@ -86,7 +86,7 @@ class AdminClient(ClientProcess):
     async def _list_ends(self, admin: Admin, name: str) -> None:
         began = self.now
         try:
-            found = await admin.list_offsets(name)
+            found = await admin.list_offsets(name, isolation="read_uncommitted")
         except PenstockError as error:
             self.tolerate(error, ALLOWED, f"listing the offsets of {name}")
             return

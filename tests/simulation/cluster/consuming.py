@@ -32,7 +32,7 @@ class ConsumingClient(ClientProcess):
             options: ConsumerOptions = {"prefetch_bytes": self.rng.choice((500, 1 << 20)), "rack": self.site.rack}
             if self._trimmed:
                 options["start"] = self.rng.choice(("error", "earliest"))
-            consumer = Consumer(self.site.bootstrap, **options)
+            consumer = Consumer(self.site.bootstrap, isolation="read_uncommitted", **options)
             consumer._dependencies = self.dependencies()
             await consumer.open()
             try:
@@ -137,7 +137,8 @@ class FinalReader(ClientProcess):
                 await self.pause(0.1)
 
     async def _read(self) -> Content:
-        admin, consumer = Admin(self.site.bootstrap, timeout_ms=5_000), Consumer(self.site.bootstrap)
+        admin = Admin(self.site.bootstrap, timeout_ms=5_000)
+        consumer = Consumer(self.site.bootstrap, isolation="read_uncommitted")
         admin._dependencies = consumer._dependencies = self.dependencies()
         await admin.open()
         await consumer.open()
@@ -169,6 +170,6 @@ class FinalReader(ClientProcess):
         for name, topic_id in content.names.items():
             for _ in range(3):
                 asked_ms = int((EPOCH_S + self.now * self.rng.random()) * 1000)
-                for found in await admin.list_offsets(name, Timestamp(asked_ms)):
+                for found in await admin.list_offsets(name, Timestamp(asked_ms), isolation="read_uncommitted"):
                     spot = Spot(topic_id, found.partition)
                     content.times.append(TimeFound(spot, asked_ms, found.offset, found.timestamp_ms))

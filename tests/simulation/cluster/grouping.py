@@ -103,6 +103,7 @@ class MemberClient(ClientProcess):
             "auto_commit": not self._is_manual,
             "auto_commit_interval_ms": rng.choice((50, 300)),
             "start": "earliest",
+            "isolation": "read_uncommitted",
             "instance_id": self._instance_id,
             "listener": _Listener(self),
             "prefetch_bytes": rng.choice((500, 1 << 20)),

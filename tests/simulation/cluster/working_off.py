@@ -94,6 +94,7 @@ class WorkingClient(ClientProcess):
 
     async def _read(self, handle, **options):
         found = set()
+        options["isolation"] = "read_uncommitted"
         async with self._own(Consumer(self.site.bootstrap, topics=TOPIC, **options)) as consumer:
             while found != {(partition, value) for partition in range(len(NODES)) for value in VALUES}:
                 handle(consumer, records := await consumer.poll(timeout=0.5))

@@ -34,7 +34,7 @@ class SkippingReader(ClientProcess):
 
     async def _read(self, name, index):
         read, skipped = self.read[name, index], self.skipped[name, index] = {}, set()
-        consumer = Consumer(self.site.bootstrap)
+        consumer = Consumer(self.site.bootstrap, isolation="read_uncommitted")
         consumer._dependencies = self.dependencies()
         await consumer.open()
         try:

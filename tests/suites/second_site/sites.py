@@ -76,7 +76,8 @@ class Site:
     def ends(self) -> dict[Partition, int]:
         """Return the high watermarks."""
         with self.admin() as admin:
-            return {(topic, one.partition): one.offset for topic in TOPICS for one in admin.list_offsets(topic)}
+            ends = [one for topic in TOPICS for one in admin.list_offsets(topic, isolation="read_uncommitted")]
+            return {(one.topic, one.partition): one.offset for one in ends}
 
     def logs(self, isolation: Isolation) -> Logs:
         """Read all partitions up to their present ends."""

@@ -25,13 +25,13 @@ def test_everything_can_be_written_in_json() -> None:
         "topics": ["orders"],
         "group": "billing",
         "since": "2026-01-31T08:00:00.0005Z",
-        "isolation": "ISOLATION_READ_COMMITTED",
+        "isolation": "ISOLATION_READ_UNCOMMITTED",
         "acknowledgeTimeout": "90s",
         "maxRecords": 1,
     }
     options = options_of(ParseDict(written, pb.SubscribeRequest()))
     assert options.since_ms == 1_769_846_400_001  # no record before that time
-    assert (options.read_committed, options.acknowledge_timeout_ms, options.max_records) == (True, 90_000, 1)
+    assert (options.read_committed, options.acknowledge_timeout_ms, options.max_records) == (False, 90_000, 1)
 
 
 def test_offsets_alone_name_what_to_read() -> None:
