@@ -10,6 +10,7 @@ Decisions
   retry from a new batch. The window has at most `max_in_flight` batches: 5, because a leader remembers that many.
 - After a failure the client sends nothing for the partition until each attempt is answered or lost. Then it sends all
   batches of the window again, in order. All unanswered attempts are on one stream.
+- No new batch follows while one may have been appended. The leader could forget that one before its retry arrives.
 - A batch that is given up leaves a gap in the sequence. Then the producer epoch of the partition rises by one, and the
   numbers begin at 0 again (as in KIP-360). Requests with the old epoch either arrive before that, or are refused.
   If all attempts of a batch were refused, the batch gets new numbers. If it may have been appended, it fails with an
@@ -183,6 +184,8 @@ class InFlightBatchWindow(Generic[B, A]):
         if not self._closed or len(self.flights) >= self._max_in_flight:
             return None
         if self.flights and (self.flights[0].batch.request_ids or self._closed[0].request_ids):
+            return None
+        if any(flight.uncertain for flight in self.flights):
             return None
         batch = self._closed.popleft()
         flight = InFlightBatch(batch, self._stamp(batch))

@@ -325,6 +325,19 @@ def test_a_retry_waits_for_what_is_under_way_and_keeps_sequences_and_order() -> 
     assert send_all(made, 30, 50) == first
 
 
+def test_no_new_batch_makes_the_leader_forget_one_that_may_be_appended() -> None:
+    made, _ = window()
+    first = send_all(made, 1)
+    made.lost(make_error(Reason.OUTCOME_UNKNOWN, "cut"), 0)
+    assert send_all(made, 10, 50) == first
+    made.failed(10, make_error(Reason.NOT_LEADER, ""), 50)
+    for attempt in range(11, 15):
+        made.appended(attempt, 0)
+    assert send_all(made, 20, 60) == first[:1]
+    made.appended(20, 0)
+    assert [number for number, _ in send_all(made, 30, 60)] == [5, 6, 7]
+
+
 def test_a_new_leader_that_is_not_ready_is_asked_again_soon() -> None:
     made = InFlightBatchWindow(deque([Batch(0, 1, 9999)]), Backoff(Random(1)), idempotent=True, max_in_flight=5)
     made.adopt(7, 0)
