@@ -133,6 +133,8 @@ class LoopShutdownTask(asyncio.Task[None]):
         self, work: Callable[[], Coroutine[Any, Any, None]], patience_s: Callable[[], float] = lambda: 0.0
     ) -> None:
         self.patience_s = patience_s
+        self.is_interrupt = False
+        """Whether a KeyboardInterrupt ends the loop."""
         self._others: asyncio.Future[set[asyncio.Task[Any]]] = asyncio.get_running_loop().create_future()
         super().__init__(self._wait(work))
 
@@ -147,6 +149,7 @@ class LoopShutdownTask(asyncio.Task[None]):
         if loop.is_running() or self._others.done():
             return super().cancel(msg)
         self._others.set_result({task for task in asyncio.all_tasks(loop) if not isinstance(task, LoopShutdownTask)})
+        self.is_interrupt = isinstance(sys.exception(), KeyboardInterrupt)
         if isinstance(cause := sys.exception(), SystemExit) and hasattr(loop, "__dict__"):
             if not isinstance(close := vars(loop).get("close"), _LateClose):
                 close = vars(loop)["close"] = _LateClose(loop, cause)

@@ -33,7 +33,7 @@ from penstock.client.network.connection import parse_bootstrap
 from penstock.client.producer import producer as _producer
 from penstock.client.producer import transaction as _transaction
 from penstock.client.producer.deliveries import counted, warn
-from penstock.client.producer.lifecycle import ProducerLifecycle, State, closed_error
+from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
@@ -189,13 +189,11 @@ class Producer(BlockingRecordSender[V, K]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
-        """Close. After an exception in the block (also Ctrl-C), do not wait for deliveries; but do after sys.exit."""
-        if kind is None:
+        """Flush and close. After an exception or Ctrl-C in the block, give up within seconds if no leader answers."""
+        if error is None:
             self.close()
-        elif _producer.ends_quietly(kind):
-            self._close(_producer.FLUSH_AT_CLOSE_S, exits.EXITING)
         else:
-            self._close(None, f"{kind.__name__} ended the producer's block")
+            self._close(_producer.closing_after(error), is_interrupted=isinstance(error, KeyboardInterrupt))
 
     @property
     def inner(self) -> _producer.Producer:
@@ -250,7 +248,7 @@ class Producer(BlockingRecordSender[V, K]):
 
     def close(self, timeout: float = 30.0) -> None:
         """See penstock.client.Producer.close."""
-        self._close(timeout, "the producer was closed", raises=True)
+        self._close(Closing(timeout, _producer.CLOSED_BY_PROGRAM, raises=True))
 
     # -- inside
 
@@ -296,12 +294,9 @@ class Producer(BlockingRecordSender[V, K]):
             )
         )
 
-    def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        """Flush for up to `timeout_s` (None: not at all), and close. With `raises`, raise a failure that nobody saw.
-
-        Ctrl-C ends the wait for deliveries, and sys.exit does not.
-        """
-        if EventLoopThread.defers(self._close, timeout_s, occasion, raises=raises):
+    def _close(self, closing: Closing, *, is_interrupted: bool = False) -> None:
+        """Flush and close. `is_interrupted` says that Ctrl-C was pressed once already."""
+        if EventLoopThread.defers(self._close, closing, is_interrupted=is_interrupted):
             return
         self._check_may_wait()
         with self._changed, self._starting:  # from here on no call starts the producer
@@ -310,10 +305,10 @@ class Producer(BlockingRecordSender[V, K]):
             return
         try:
             if was_open:
-                _close_and_wait(thread, lifecycle, timeout_s, occasion, raises=raises)
-            elif timeout_s is not None and not green.is_in_hub():  # another close is under way
+                _close_and_wait(thread, lifecycle, closing, is_interrupted=is_interrupted)
+            elif (patience_s := closing.patience_s) is not None and not green.is_in_hub():  # another close is under way
                 with unlocked(), contextlib.suppress(TimeoutError):
-                    exit_hooks.closed.result(min(timeout_s, threading.TIMEOUT_MAX))
+                    exit_hooks.closed.result(min(patience_s, threading.TIMEOUT_MAX))
         finally:
             if was_open and exit_hooks.closed.done():  # otherwise the exit hooks wait for the close
                 self._release_after(lifecycle)
@@ -355,19 +350,35 @@ class Producer(BlockingRecordSender[V, K]):
 
 
 def _close_and_wait(
-    thread: EventLoopThread, lifecycle: ProducerLifecycle, timeout_s: float | None, occasion: str, *, raises: bool
+    thread: EventLoopThread, lifecycle: ProducerLifecycle, closing: Closing, *, is_interrupted: bool
 ) -> None:
-    """Return or raise when the producer has closed. Only a second interrupt ends the wait before that."""
-    closing = thread.submit(lifecycle.close(timeout_s, occasion, raises=raises))
+    """Return or raise when the producer has closed.
+
+    A first Ctrl-C makes the close hurry, a second one ends its flush, and a third this wait. sys.exit changes nothing.
+    """
+    call = thread.submit(lifecycle.close(closing))
     try:
         with unlocked():
-            closing.result()
+            call.result()
     except BaseException as error:
-        if not closing.done() and lifecycle.exit_hooks is not None:
-            error.__traceback__ = None  # the wait's frames would only be noise
-            if not isinstance(error, SystemExit):
-                closing.cancel()
-                thread.call_soon(partial(lifecycle.interrupt, occasion))  # the cancelled call may not have begun
+        if call.done() or lifecycle.exit_hooks is None:
+            raise
+        error.__traceback__ = None  # the wait's frames would only be noise
+        closed = lifecycle.exit_hooks.closed
+        if isinstance(error, SystemExit):
             with unlocked():
-                lifecycle.exit_hooks.closed.result()
+                closed.result()
+                call.result()  # a program that has lost records must not report success
+            raise
+        call.cancel()  # so its failures are logged. It may not have begun
+        try:
+            if not is_interrupted:
+                thread.call_soon(partial(lifecycle.hurry, closing.timeout_s, closing.occasion))
+                with unlocked():
+                    closed.result()
+        finally:
+            if not closed.done():
+                thread.call_soon(partial(lifecycle.interrupt, closing.occasion))
+                with unlocked():
+                    closed.result()
         raise

@@ -24,7 +24,8 @@ from penstock.client.blocking.futures import FutureCompleter
 from penstock.client.blocking.loop_thread import EventLoopThread, protect, shared_condition, unlocked
 from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError
 from penstock.client.producer import record_sender
-from penstock.client.producer.deliveries import FutureSetter, NoLingerCallback
+from penstock.client.producer.deliveries import NoLingerCallback
+from penstock.client.producer.futures import FutureWaiter
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
 from penstock.client.producer.record_types import (
@@ -123,16 +124,20 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
     ) -> "Future[Delivery]":
         """Send a record. `result()` of the future returns the delivery, or raises its error.
 
+        If you drop the future, the next `flush` or `close` raises the record's failure.
+
         Waits only while the buffer is full, or nodes ask the producer to slow down. In a callback, which must not wait,
         a full buffer raises BufferFullError, and `result()` of a record without a result raises RuntimeError.
         """
         self._slow_down()
         protect(future := _DeliveryFuture())
+        waiter: Any = FutureWaiter(future)
+        future.waiter, future.completer = waiter, self._futures
         # If this record is one of the client's own log lines, sent by a log handler, a failure goes to stderr.
         if log_relay.lines and (fallback := log_relay.fallback()):
             future.add_done_callback(lambda done: fallback(None, done.exception()))
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
-        record = topic, value, key, headers, stamp, partition, request_id, FutureSetter(_settle, self, future)
+        record = topic, value, key, headers, stamp, partition, request_id, waiter
         try:
             self._hand_over(record, wait=True)
         except BufferFullError:
@@ -482,8 +487,23 @@ class _DeliveryFuture(Future[Delivery]):
 
     is_asked = False
     """The application has its result, or waits for it."""
-    completer: FutureCompleter | None = None
-    """Set when the record has its outcome."""
+    is_followed = False
+    """See SendFuture."""
+    waiter: FutureWaiter
+    completer: FutureCompleter
+
+    def settle(self, delivery: Delivery | None, error: PenstockError | None) -> None:
+        """See SendFuture. Called on the background thread."""
+        self.completer.complete(self, delivery, error)
+
+    def add_done_callback(self, fn: Callable[[Future[Delivery]], object]) -> None:
+        self._follow()
+        super().add_done_callback(fn)
+
+    def _follow(self) -> None:
+        self.is_followed = True
+        if not self.done():
+            self.waiter.followed = self
 
     def result(self, timeout: float | None = None) -> Delivery:
         self.exception(timeout)
@@ -494,8 +514,8 @@ class _DeliveryFuture(Future[Delivery]):
             if EventLoopThread.defers(self.result, timeout):
                 return None
             EventLoopThread.check_here()
-            if self.completer is not None:
-                self.completer.recover()
+            self._follow()
+            self.completer.recover()
         self.is_asked = True
         try:
             if self.done():
@@ -542,19 +562,6 @@ class _AwaitedDelivery:
         if isinstance(self._outcome, Delivery):
             return self._outcome
         raise self._outcome
-
-
-def _settle(
-    sending: BlockingRecordSender[Any, Any],
-    future: _DeliveryFuture,
-    delivery: Delivery | None,
-    error: PenstockError | None,
-) -> None:
-    """Pass the result of a record to its future."""
-    if error is not None:
-        sending._inner._dispatcher.ledger.deliveries.watch(future, error)  # noqa: SLF001 - applications must not call it
-    future.completer = sending._futures  # noqa: SLF001 - as above
-    future.completer.complete(future, delivery, error)
 
 
 def _raise(error: Exception) -> None:

@@ -1,16 +1,18 @@
 """Reports the results of a producer's batches to the application's batch callbacks, record callbacks and futures.
 
-A failure without a callback or future is kept for the next flush (see UnreportedFailures). An exception in a callback
-is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop. A callback
-that returns a coroutine or a generator has not run: that is logged too, and the records count as having no callback.
+A failure that the program has no other way to see is kept for the next flush (see UnreportedFailures). An exception in
+a callback is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop.
+A callback that returns a coroutine or a generator has not run: that is logged too, and the records count as having no
+callback.
 """
 
 import asyncio
 import logging
+import weakref
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from dataclasses import dataclass
-from functools import partial
 from itertools import count, repeat
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import NamedTuple, Protocol
@@ -18,6 +20,7 @@ from typing import NamedTuple, Protocol
 from penstock.client import contexts, log_relay
 from penstock.client.errors import error_of, is_unknown
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RequestBatch, Waiter
+from penstock.client.producer.futures import FailedFuture, FutureWaiter, SendFuture, is_retrieved
 from penstock.client.producer.options import OnBatch, OnDelivery
 from penstock.client.producer.record_types import never_runs
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery, DuplicateDelivery
@@ -41,16 +44,16 @@ _RAISED = BaseException
 """The exceptions that are caught from callbacks, so that the other records still get their results."""
 _NOT_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
 _NOT_ANSWERED = pb.BatchAppended(base_offset=NO_OFFSET, leader_epoch=NO_LEADER_EPOCH)
+_UNHEARD = object()
+"""Stands for the result of a callback that has not run."""
 
 
 class ObservableDeliveryFuture(Protocol):
-    """The future of a blocking producer's record. `is_asked` says whether the application has checked its result."""
+    """What has got the failure of a record in place of a callback."""
 
-    is_asked: bool
-
-
-class FutureSetter(partial[None]):
-    """The client's own callback that completes a blocking producer's future. It needs no scopes of Sentry."""
+    @property
+    def is_asked(self) -> bool:
+        """Whether the application has looked at the failure."""
 
 
 @dataclass(eq=False, slots=True)
@@ -72,6 +75,9 @@ class UnreportedFailures:
     A failure counts as reported if a callback got it, if the application checked the record's future, or if `flush` or
     `close` raised it. Each other failed record is counted in exactly one warning: when the producer closes, or after
     WARN_AFTER_S.
+
+    `flush` and `close` raise the failures of records without a callback or future. A future that the application has
+    dropped without a look counts as none.
     """
 
     def __init__(self) -> None:
@@ -85,29 +91,36 @@ class UnreportedFailures:
         self._unasked = _FailedRecordCount()
         """The failed records whose futures are not kept any more."""
         self._futures: list[tuple[asyncio.Future[object] | ObservableDeliveryFuture, PenstockError]] = []
+        """The failed futures that the application keeps or follows."""
+        self._doubtful: deque[tuple[SendFuture, PenstockError]] = deque()
+        """The failed futures that it may be about to drop: a record can fail before its `send` has returned."""
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def has_futures(self) -> bool:
         """Whether futures have failed since the last warning."""
-        return bool(self._futures)
+        return bool(self._futures or self._doubtful)
 
     def add(self, error: PenstockError) -> None:
         """Note the failure of a record that has no future or callback."""
-        self._for_flush = self._for_flush or error
-        self._for_flush_records += 1
-        self._plain.add(error)
+        self._keep_for_flush(error)
         self._warn_later()
 
     def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
-        """Note the failure of a record that has a future. The future may have been cancelled."""
-        if len(self._futures) >= MAX_FUTURES:
-            self._count_futures()
+        """Note the failure of a record whose future the application keeps. The future may have been cancelled."""
+        self._make_room()
         self._futures.append((future, error))
+        self._warn_later()
+
+    def watch_sent(self, future: SendFuture, error: PenstockError) -> None:
+        """Note the failure of a record whose future `send` has made."""
+        self._make_room()
+        (self._futures if future.is_followed else self._doubtful).append((future, error))
         self._warn_later()
 
     def take(self) -> PenstockError | None:
         """Return the first failure of a record without a future or callback, once. The caller raises it."""
+        self._find_dropped()
         error, self._for_flush = self._for_flush, None
         if error is not None and self._for_flush_records > 1:
             error.add_note(f"{self._for_flush_records} records failed since the last flush, this is the first error")
@@ -138,7 +151,33 @@ class UnreportedFailures:
         if self._timer is None:
             self._timer = self._loop.call_later(WARN_AFTER_S, self.warn)
 
+    def _keep_for_flush(self, error: PenstockError) -> None:
+        self._for_flush = self._for_flush or error
+        self._for_flush_records += 1
+        self._plain.add(error)
+
+    def _make_room(self) -> None:
+        if len(self._futures) + len(self._doubtful) >= MAX_FUTURES:
+            self._count_futures()
+
+    def _find_dropped(self) -> None:
+        """Let go of each doubtful future, and see whether it is gone.
+
+        An application that has looked at one of them has heard of the failure, and may have left the others on purpose.
+        """
+        doubtful, self._doubtful = self._doubtful, deque()
+        if any(future.is_asked or future.is_followed for future, _ in doubtful):
+            self._futures += doubtful
+            return
+        while doubtful:
+            reference, error = weakref.ref(doubtful[0][0]), doubtful.popleft()[1]
+            if (future := reference()) is None:
+                self._keep_for_flush(error)
+            else:
+                self._futures.append((future, error))
+
     def _count_futures(self) -> None:
+        self._find_dropped()
         futures, self._futures = self._futures, []
         for future, error in futures:
             if not _was_asked(future):
@@ -165,10 +204,9 @@ class _FailedRecordCount:
 def _was_asked(future: "asyncio.Future[object] | ObservableDeliveryFuture") -> bool:
     if not isinstance(future, asyncio.Future):
         return future.is_asked
-    if future.cancelled():
-        return False
-    was_asked = not future._log_traceback  # noqa: SLF001 - asyncio has no other way to tell
-    future.exception()  # else asyncio logs a traceback for each record
+    was_asked = is_retrieved(future)
+    if not future.cancelled():
+        future.exception()  # else asyncio logs a traceback for each record
     return was_asked
 
 
@@ -234,17 +272,27 @@ class DeliveryReporter:
         if error is not None:
             for waiter in batch.waiters:
                 if waiter is not None or not is_told:
-                    self.refuse(waiter, error)
+                    self.refuse(waiter, error, is_told=is_told)
         else:
             self._tell_success(batch, _NOT_ANSWERED if answer is None else answer, append_time=append_time)
 
-    def refuse(self, waiter: object, error: PenstockError) -> None:
-        """Report the failure of a record that is not in a batch."""
-        if waiter is not None and self._tell(waiter, None, error):
-            if isinstance(waiter, asyncio.Future):
-                self.watch(waiter, error)
-        elif not self._are_observed:
+    def refuse(self, waiter: Waiter, error: PenstockError, *, is_told: bool = False) -> None:
+        """Report the failure of one record. `is_told` says that the batch callback has got it."""
+        if isinstance(waiter, asyncio.Future):  # one of the application's own
+            if not waiter.done():
+                waiter.set_exception(error)
+            self.watch(waiter, error)
+            return
+        result = self._call("a delivery callback", waiter, None, error) if callable(waiter) else _UNHEARD
+        if self._are_observed:
+            return
+        if result is _UNHEARD:
             self.losses.add(error)
+        elif isinstance(result, FailedFuture) and not is_told:
+            if result.future is None:
+                self.losses.add(error)
+            else:
+                self.losses.watch_sent(result.future, error)
 
     def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
         """Note that the future of a record has failed. There is a warning unless somebody looks at it."""
@@ -270,15 +318,15 @@ class DeliveryReporter:
             if type(waiter) is not waiter_type:  # checked once for waiters of one type
                 waiter_type = type(waiter)
                 is_callback = callable(waiter) and not isinstance(waiter, asyncio.Future)
-            if is_callback:  # as in _tell, without the cost of its call
+            if is_callback:  # as in _call, without the cost of its call
                 try:
-                    context = self._context.copy() if waiter_type is FutureSetter else contexts.fresh(self._context)
+                    context = self._context.copy() if waiter_type is FutureWaiter else contexts.fresh(self._context)
                     if (result := context.run(waiter, delivery, None)) is not None:
                         self._has_run("a delivery callback", result)
                 except _RAISED as raised:
                     self._log("a delivery callback raised", raised)
-            else:
-                self._tell(waiter, delivery, None)
+            elif isinstance(waiter, asyncio.Future) and not waiter.done():
+                waiter.set_result(delivery)
 
     def _tell_batch(
         self, on_batch: OnBatch, batch: _Told, answer: pb.BatchAppended | None, error: PenstockError | None
@@ -295,27 +343,16 @@ class DeliveryReporter:
             appended.duplicate,
             error,
         )
-        return self._call("the batch callback", on_batch, delivery)
+        return self._call("the batch callback", on_batch, delivery) is not _UNHEARD
 
-    def _tell(self, waiter: Waiter, delivery: Delivery | None, error: PenstockError | None) -> bool:
-        """Pass a result to a future or callback. Return False if that cannot take it."""
-        if not isinstance(waiter, asyncio.Future):
-            return callable(waiter) and self._call("a delivery callback", waiter, delivery, error)
-        if waiter.done():
-            return True
-        if error is None:
-            waiter.set_result(delivery)
-        else:
-            waiter.set_exception(error)
-        return True
-
-    def _call(self, name: str, callback: Callable[..., object], *arguments: object) -> bool:
-        """Call a callback, and return whether it has run."""
+    def _call(self, name: str, callback: Callable[..., object], *arguments: object) -> object:
+        """Call a callback, and return its result, or _UNHEARD if it has not run."""
         try:
-            return self._has_run(name, contexts.fresh(self._context).run(callback, *arguments))
+            result = contexts.fresh(self._context).run(callback, *arguments)
         except _RAISED as raised:
             self._log(f"{name} raised", raised)
-            return True
+            return None
+        return result if self._has_run(name, result) else _UNHEARD
 
     def _has_run(self, name: str, result: object) -> bool:
         if isinstance(result, _NOT_RUN):

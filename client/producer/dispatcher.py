@@ -31,6 +31,7 @@ from penstock.client.network.catalog import CachedTopicMetadata, LeaderAndEpoch
 from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
+from penstock.client.producer.catch_up import CatchUp
 from penstock.client.producer.deliveries import NoLingerCallback
 from penstock.client.producer.first_burst import FirstBurst
 from penstock.client.producer.held_records import Held, HeldRecord, MetadataWaitQueue
@@ -158,6 +159,9 @@ class BatchDispatcher:
         """Why the producer cannot send any more: it was fenced, or the cluster refuses it."""
         self.wants_turn = False
         """A batch was filled, so the sending code should yield to the event loop. The producer clears the flag."""
+        self.catch_up = CatchUp(session.clock.monotonic_ms, self._deliver, config.linger_ms)
+        self.answered_ms = -math.inf
+        """When a leader last acknowledged a batch, or until when one has asked the producer to wait."""
         self.ledger = RecordLedger(config)
         self.waiting_sends = WaitingSends(
             self.is_window_full, session.clock.monotonic_ms, lambda error: self.refuse(None, error)
@@ -169,6 +173,7 @@ class BatchDispatcher:
         self._config = config
         self._session = session
         self._clock = session.clock
+        self.now_ms = session.clock.monotonic_ms
         self._accumulator = accumulator
         self._loop = asyncio.get_running_loop()
         self._streams: dict[str, LeaderProduceStream] = {}
@@ -280,7 +285,8 @@ class BatchDispatcher:
         """Return when memory is free. Lets the event loop run in any case."""
         self.check_loop()
         if self._has_room():
-            await asyncio.sleep(0)
+            self.wants_turn = True
+            await self.take_turn()
             return
         self._flush_open()
         await self._waits.room()
@@ -297,8 +303,24 @@ class BatchDispatcher:
         await self.ledger.entered()
         for batch in self._accumulator.live:  # a signal handler may have raised in the `send` that began it
             self.ledger.enter(batch)
+        await self._deliver()
+
+    async def _deliver(self) -> None:
         self._flush_open()
         await self.ledger.settled()
+
+    async def take_turn(self) -> None:
+        """Yield to the event loop if a batch is full, or if the sender has kept the loop from running."""
+        wants_turn, self.wants_turn = self.wants_turn, False
+        blocked_ms = self.catch_up.blocked_ms() if self._clock.monotonic_ms() >= self.catch_up.due_ms else 0
+        if blocked_ms:
+            if not self._known:  # the first topic becomes known in these turns
+                self.first_burst.begin()
+            with self.first_burst:
+                await self.catch_up.wait(blocked_ms)
+        elif wants_turn:
+            with self.first_burst:
+                await asyncio.sleep(0)
 
     def end_all_lingering(self) -> None:
         """Begin to send all records that are in batches, or that wait for the send window."""
@@ -336,7 +358,7 @@ class BatchDispatcher:
             self._timer.cancel()
 
     def raise_unobserved(self) -> None:
-        """Raise the first failure since the last call that no future or callback got."""
+        """Raise the first failure since the last call that the program has no other way to see."""
         error = self.ledger.deliveries.losses.take()
         if error is not None:
             raise error
@@ -405,6 +427,7 @@ class BatchDispatcher:
     def told_to_wait(self, address: str, wait_ms: int) -> None:
         """See ProduceStreamListener."""
         now_ms = self._clock.monotonic_ms()
+        self.answered_ms = max(self.answered_ms, now_ms + wait_ms)
         self._windows[address].on_wait(now_ms, wait_ms)
         # If a limit is in force already, the timer reviews it soon enough.
         if self._full_at_bytes == sys.maxsize:
@@ -476,9 +499,12 @@ class BatchDispatcher:
 
     def _settle(self, settled: list[Done], *, append_time: bool) -> None:
         fenced: PenstockError | None = None
+        now_ms = self._clock.monotonic_ms()
         for batch, answer, error in settled:
             self.first_burst.settled(batch)
             self._accumulator.release(batch)
+            if error is None:
+                self.answered_ms = max(self.answered_ms, now_ms)
             if error is not None and error.reason is Reason.PRODUCER_FENCED and self.ledger.transaction is None:
                 fenced = error
             self.ledger.settle(batch, answer, error, append_time=append_time)

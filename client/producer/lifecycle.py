@@ -6,8 +6,9 @@ producer only gives that task a deadline:
 | end | deadline |
 | --- | --- |
 | `close`, and the end of the block | its timeout. A further `close` sets none, and only waits |
-| `abandon`, and an exception in the block | now; ABORT_AT_CLOSE_S for the abort of a transaction |
-| the first `close` is cancelled, or interrupted by Ctrl-C | now; EXIT_S if the end of the event loop has cancelled it |
+| an exception in the block; the first `close` is cancelled or interrupted | also after SILENCE_S without an answer |
+| `abandon`, and a second Ctrl-C | now |
+| with a transactional id, `abandon` or an exception in the block | ABORT_AT_CLOSE_S for the abort of a transaction |
 | the event loop or the process ends | what `exits` allows |
 
 Invariants: a state is never entered twice, and a deadline never moves later. All progress is in the state, so a closing
@@ -24,6 +25,8 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
+from typing import NamedTuple
 
 from penstock.client import exits, uwsgi
 from penstock.client.errors import ClientClosedError
@@ -35,10 +38,14 @@ from penstock.client.producer.transaction import warn_of_abort
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.schemas.serdes import RecordSerializer
 from penstock.client.tasks import LoopShutdownTask, spawn
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 ABORT_AT_CLOSE_S = 3.0
 """How long closing after an exception waits until the cluster knows that an open transaction is aborted."""
+SILENCE_S, SILENCE_STEPS = 5.0, 10
+"""After an exception, a close gives up when no leader has answered for so long. That outlasts the election after a
+crash. It is counted in steps, because answers are not read while the program blocks the event loop."""
 MAX_CANCELLATIONS = 10
 """When the closing task was cancelled from outside so often, the program insists, and the deadline is now. After twice
 as many, the task may never get a turn, and the producer is given up."""
@@ -84,6 +91,23 @@ TRANSITIONS = {
 """An event without a row has no effect."""
 
 
+class Closing(NamedTuple):
+    """A way to close a producer."""
+
+    timeout_s: float | None
+    """How long to flush. None: not at all."""
+    occasion: str
+    raises: bool = False
+    """Raise the first failure that the program has no other way to see. Otherwise it is logged."""
+    hurries: bool = False
+    """Give up early if no leader answers."""
+
+    @property
+    def patience_s(self) -> float | None:
+        """How long to wait for another close that is under way."""
+        return SILENCE_S if self.hurries else self.timeout_s
+
+
 def closed_error() -> ClientClosedError:
     """Make the error of a record that a closed producer has not sent."""
     return ClientClosedError(Reason.NOT_SERVING, CLOSED)
@@ -108,6 +132,8 @@ class ProducerLifecycle:
         self._refuse = refuse
         self._occasion = ""
         self._deadline: asyncio.TimerHandle | None = None
+        self._silence: asyncio.TimerHandle | None = None
+        """The timer of the present step of SILENCE_S. None unless the close hurries."""
         self._closer: asyncio.Task[None] | None = None
         self._cancellations = 0
         self._has_caller = False
@@ -137,23 +163,21 @@ class ProducerLifecycle:
 
     # -- the ways to end
 
-    async def close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        """Close, without a flush if `timeout_s` is None. With `raises`, raise the first failure that nobody got.
-
-        A cancellation ends the flush, and is raised when all has ended. If a close is under way, only wait for it.
-        """
+    async def close(self, closing: Closing) -> None:
+        """Close, or wait for the close that is under way. A cancellation makes it hurry, and is raised afterwards."""
+        timeout_s, occasion, raises, hurries = closing
         if self.state is not State.OPEN:
             if self.state is State.NEW:
                 self.end_within(timeout_s, occasion)
-            elif timeout_s is not None:
-                await self.wait(timeout_s)
+            elif closing.patience_s is not None:
+                await self.wait(closing.patience_s)
             return
         self._has_caller = True
         try:
-            self.end_within(timeout_s, occasion)
+            (self.hurry if hurries else self.end_within)(timeout_s, occasion)
             await self._wait_as_caller()
             if raises:
-                self._dispatcher.raise_unobserved()
+                self._raise_unobserved()
         finally:
             self._has_caller = False
             if not self.is_closing:
@@ -175,8 +199,14 @@ class ProducerLifecycle:
         else:
             self._stop_draining("")
 
+    def hurry(self, timeout_s: float | None, occasion: str) -> None:
+        """Like `end_within`, but also give up when no leader has answered for SILENCE_S."""
+        self.end_within(None if self.transactions is not None else timeout_s, occasion)
+        if self._silence is None:
+            self._await_answer(SILENCE_STEPS)
+
     def interrupt(self, occasion: str) -> None:
-        """Close now, because the program has stopped waiting for its close."""
+        """Close now, because the program insists."""
         if self._on(Event.CLOSE):
             self._begin(occasion, flushes=False)
         self._stop_draining(", and its wait for the cluster was interrupted")
@@ -185,15 +215,40 @@ class ProducerLifecycle:
         try:
             await self.wait()
         except asyncio.CancelledError:
-            if self._loop_end is not None and self._loop_end.has_come and not self._loop_end.done():
-                self._occasion = exits.EXITING  # the loop waits for that task, and that waits for the close
-                self.end_within(exits.EXIT_S, exits.EXITING)
-                raise
-            self.interrupt(self._occasion)
             while self.is_closing:
+                if (loop_end := self._loop_end) is not None and loop_end.has_come and not loop_end.done():
+                    self._end_for_loop(loop_end)  # the loop waits for that task, and that waits for the close
+                    break
+                self.hurry(math.inf, self._occasion)
                 with suppress(asyncio.CancelledError):
                     await self.wait()
             raise
+
+    def _end_for_loop(self, loop_end: LoopShutdownTask) -> None:
+        if self._silence is None:
+            self._occasion = exits.EXITING
+            self.end_within(exits.EXIT_S, exits.EXITING)
+        elif loop_end.is_interrupt:  # asyncio.run cancels at the first Ctrl-C, and ends its loop at the second
+            self.interrupt(self._occasion)
+
+    def _raise_unobserved(self) -> None:
+        try:
+            self._dispatcher.raise_unobserved()
+        except PenstockError as error:
+            if error.message.endswith(CLOSED):  # that alone does not say why the record was not delivered before
+                error.add_note(self._occasion)
+            raise
+
+    def _await_answer(self, steps: int, since_ms: float = math.inf) -> None:
+        if self.state is not State.DRAINING:
+            return
+        if self._dispatcher.answered_ms >= since_ms:
+            steps = SILENCE_STEPS
+        if steps:
+            next_step = partial(self._await_answer, steps - 1, self._session.clock.monotonic_ms())
+            self._silence = self._session.loop.call_later(SILENCE_S / SILENCE_STEPS, next_step)
+        else:
+            self._time_out(f", and no leader answered for {SILENCE_S:g} s")
 
     def _set_deadline(self, timeout_s: float, remark: str) -> None:
         if self.state is not State.DRAINING or timeout_s == math.inf:

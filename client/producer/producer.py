@@ -6,8 +6,8 @@ topic. ProducerLifecycle ends all of them. One timer serves linger, retries and 
 records are sent only within transactions.
 
 Each record gets exactly one result, from the RecordLedger. Its future, its callback or the batch callback gets it. The
-next `flush` or `close` raises the first failure that none of them got. Failures that are never reported are counted in
-a log line (see UnreportedFailures).
+next `flush` or `close` raises the first failure that none of them got, or only a future that the program has dropped.
+Failures that are never reported are counted in a log line (see UnreportedFailures).
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.lifecycle import ABORT_AT_CLOSE_S as ABORT_AT_CLOSE_S  # re-exported
-from penstock.client.producer.lifecycle import ProducerLifecycle, State, closed_error
+from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import DELIVERY_TIMEOUT_MS, Acks, CompressionName, OnBatch, ProducerConfig
 from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.record_types import check_record, check_request_id
@@ -42,14 +42,19 @@ from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
 from penstock.v1 import producer_service_pb2 as pb
 
 FLUSH_AT_CLOSE_S = 30.0
-QUIET_ENDS = (SystemExit, GeneratorExit)
-"""Exceptions that end a block without a failure. So the producer flushes."""
+CLOSED_BY_PROGRAM = "the producer was closed"
 
 
-def ends_quietly(kind: type) -> bool:
-    """Whether an exception is one of QUIET_ENDS, or the `Exit` that click and typer have in place of sys.exit."""
-    names = {(base.__module__.partition(".")[0], base.__name__) for base in kind.__mro__}
-    return issubclass(kind, QUIET_ENDS) or not names.isdisjoint({("click", "Exit"), ("typer", "Exit")})
+def closing_after(error: BaseException) -> Closing:
+    """Return how a producer closes whose block has ended with this exception."""
+    names = {(base.__module__.partition(".")[0], base.__name__) for base in type(error).__mro__}
+    if isinstance(error, SystemExit):  # a program that has lost records must not report success
+        return Closing(FLUSH_AT_CLOSE_S, exits.EXITING, raises=error.code in (None, 0))
+    if not names.isdisjoint({("click", "Exit"), ("typer", "Exit")}):  # they have it in place of sys.exit
+        return Closing(FLUSH_AT_CLOSE_S, exits.EXITING, raises=getattr(error, "exit_code", None) == 0)
+    if isinstance(error, GeneratorExit):
+        return Closing(FLUSH_AT_CLOSE_S, exits.EXITING)
+    return Closing(FLUSH_AT_CLOSE_S, f"{type(error).__name__} ended the producer's block", hurries=True)
 
 
 class Producer(RecordSender[V, K]):
@@ -136,14 +141,14 @@ class Producer(RecordSender[V, K]):
         await self.open()
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        """Close. After an exception in the block, do not wait for deliveries; but do after sys.exit."""
-        if not isinstance(kind, type):
+    async def __aexit__(self, _kind: object, error: BaseException | None = None, *_: object) -> None:
+        """Flush and close. After an exception in the block, give up within seconds if no leader answers."""
+        if error is None:
             await self.close()
-        elif ends_quietly(kind) or self._lifecycle.is_loop_ending:
-            await self._close(FLUSH_AT_CLOSE_S, exits.EXITING)
+        elif isinstance(error, asyncio.CancelledError) and self._lifecycle.is_loop_ending:
+            await self._close(Closing(FLUSH_AT_CLOSE_S, exits.EXITING))
         else:
-            await self._close(None, f"{kind.__name__} ended the producer's block")
+            await self._close(closing_after(error))
 
     async def open(self) -> None:
         """Start. This needs no broker.
@@ -280,31 +285,32 @@ class Producer(RecordSender[V, K]):
         """Take no more records, flush for at most `timeout` seconds, and close.
 
         Records without a result fail with OutcomeUnknownError if they may have been appended, else with
-        ClientClosedError. Raises the first failure that no future or callback got, after everything has ended.
-        Logs an error with the number of failed records whose futures nobody has asked.
+        ClientClosedError. Raises as `flush` does, after everything has ended. Logs an error with the number of failed
+        records whose futures the program has kept, but not looked at. If the call is cancelled, it still flushes while
+        leaders answer.
         An open transaction is aborted, and closing waits for at most `timeout` seconds until the cluster knows it.
         A further call waits for the one that is under way, for at most its own `timeout`.
         """
-        await self._close(timeout, "the producer was closed", raises=True)
+        await self._close(Closing(timeout, CLOSED_BY_PROGRAM, raises=True))
 
     def raise_unobserved(self) -> None:
-        """Raise the first failure since the last flush that no future or callback got."""
+        """Raise the first failure since the last flush that the program has no other way to see."""
         self._dispatcher.raise_unobserved()
 
     async def abandon(self) -> None:
         """Close without waiting for deliveries. Records without a result fail as in `close`, and are logged."""
-        await self._close(None, "the producer was abandoned")
+        await self._close(Closing(None, "the producer was abandoned"))
 
-    async def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
+    async def _close(self, closing: Closing) -> None:
         self._lifecycle.drop_orphan()
-        await self._lifecycle.close(timeout_s, occasion, raises=raises)
+        await self._lifecycle.close(closing)
 
     async def _take_over(self) -> None:
         lifecycle, manager = self._lifecycle, TransactionManager(self._session, self.config)
         try:
             await manager.take_over()
         except BaseException:
-            await lifecycle.close(None, "")
+            await lifecycle.close(Closing(None, ""))
             raise
         if lifecycle.state is not State.OPEN:
             raise closed_error()

@@ -23,6 +23,7 @@ from penstock.client.errors import (
 )
 from penstock.client.producer.accumulator import RecordAccumulator, Waiter
 from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.futures import DeliveryFuture, FutureWaiter
 from penstock.client.producer.held_records import Held
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.partitioner import TopicPartitioner
@@ -79,45 +80,44 @@ class RecordSender(Generic[V, K]):
     ) -> "asyncio.Future[Delivery]":
         """Send a record. The future returns the delivery, or raises PenstockError.
 
-        Waits only while the buffer is full, or the producer must slow down (`must_wait`). Fields of the wrong type
-        raise TypeError here. Other errors of an invalid record come here or from the future.
+        If you drop the future, the next `flush` or `close` raises the record's failure.
+
+        Waits while the buffer is full, or the producer must slow down (`must_wait`). If the caller has kept the event
+        loop from running, it lets the producer deliver first. Fields of the wrong type raise TypeError here. Other
+        errors of an invalid record come here or from the future.
 
         With a `request_id`, the record is not appended if its partition has got one with that id in the last 24 hours,
         from any producer. `duplicate` of the delivery is True then. See docs/client.md.
         """
-        future: asyncio.Future[Delivery] = self._open_loop().create_future()
-        dispatcher = self._dispatcher
-
-        def take() -> None:
-            send = self.send_nowait if request_id is None else partial(self.send_nowait, request_id=request_id)
-            send(
-                topic,
-                value,
-                key=key,
-                headers=headers,
-                timestamp_ms=timestamp_ms,
-                partition=partition,
-                on_delivery=future,
-            )
-
+        future = DeliveryFuture(loop=self._open_loop())
+        waiter: Any = FutureWaiter(future)
+        future.waiter, dispatcher = waiter, self._dispatcher
+        send = self.send_nowait if request_id is None else partial(self.send_nowait, request_id=request_id)
         while True:
             try:
                 # If earlier sends wait for the window, this one queues behind them, to keep the order.
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
                     headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
+                    take = partial(send, topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms)
                     with dispatcher.first_burst:
-                        await dispatcher.wait_for_window(take)
+                        await dispatcher.wait_for_window(partial(take, partition=partition, on_delivery=waiter))
                 else:
-                    take()
+                    send(
+                        topic,
+                        value,
+                        key=key,
+                        headers=headers,
+                        timestamp_ms=timestamp_ms,
+                        partition=partition,
+                        on_delivery=waiter,
+                    )
             except BufferFullError:
                 headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
                 await self.wait_for_room()
             else:
                 break
-        if dispatcher.wants_turn:
-            dispatcher.wants_turn = False
-            with dispatcher.first_burst:
-                await asyncio.sleep(0)  # a batch is ready: let the stream send it
+        if dispatcher.wants_turn or dispatcher.now_ms() >= dispatcher.catch_up.due_ms:
+            await dispatcher.take_turn()
         return future
 
     async def send_and_wait(  # noqa: PLR0913 - the fields of a record, by keyword
@@ -245,7 +245,7 @@ class RecordSender(Generic[V, K]):
         """Wait until all records that were sent before have a result. They do not linger.
 
         Raises RequestTimeoutError after `timeout` seconds; the producer goes on sending. Raises the first failure of a
-        record that was sent without a future or callback.
+        record that has no callback, and no future that the program has kept.
         """
         self._open_loop()
         dispatcher = self._dispatcher  # the producer may be closed and opened again meanwhile

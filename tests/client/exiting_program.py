@@ -14,6 +14,7 @@ elif sys.argv[3:] == ["eventlet"]:
 import _thread
 import asyncio
 import atexit
+import concurrent.futures
 import contextlib
 import gc
 import inspect
@@ -32,11 +33,12 @@ atexit.register(lambda: [late() for late in LATE])  # before the client's own ha
 
 from penstock import client  # noqa: E402 - see above
 from penstock.client import blocking, exits  # noqa: E402 - see above
+from penstock.client.producer import lifecycle  # noqa: E402 - see above
 
 BOOTSTRAP, NAME = sys.argv[1:3]
 RECORDS = 100
 SETTINGS: dict[str, Any] = {"linger_ms": 60_000}
-exits.TERMINATED_S = exits.EXIT_S  # a busy machine may take longer to connect and deliver
+lifecycle.SILENCE_S = exits.TERMINATED_S = exits.EXIT_S  # a busy machine may take longer to connect and deliver
 
 
 def opened(**settings: Any) -> blocking.Producer:
@@ -127,6 +129,61 @@ def uncaught_in_with() -> None:
     with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
         send(producer)
         raise ValueError("uncaught")
+
+
+def uncaught_without_answers() -> None:
+    lifecycle.SILENCE_S = 0.1
+    uncaught_in_with()
+
+
+def ctrl_c_in_with() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        signal.raise_signal(signal.SIGINT)
+
+
+def ctrl_c_at(*moments: str) -> None:
+    """Press Ctrl-C each time that the close has called one of these methods, and its caller waits."""
+    waits, result = threading.Semaphore(0), concurrent.futures.Future.result
+
+    def wait(future: Any) -> Any:
+        while not future.done():
+            if waits.acquire(timeout=0.01):
+                signal.raise_signal(signal.SIGINT)
+        return result(future)
+
+    def wrap(name: str) -> None:
+        method = getattr(lifecycle.ProducerLifecycle, name)
+
+        def called(*arguments: Any, **named: Any) -> None:
+            setattr(lifecycle.ProducerLifecycle, name, method)
+            waits.release()
+            method(*arguments, **named)
+
+        setattr(lifecycle.ProducerLifecycle, name, called)
+
+    concurrent.futures.Future.result = wait
+    for name in moments:
+        wrap(name)
+
+
+def ctrl_c_in_the_close() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        ctrl_c_at("_begin")
+
+
+def second_ctrl_c() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        ctrl_c_at("hurry")
+        signal.raise_signal(signal.SIGINT)
+
+
+def two_ctrl_c_in_the_close() -> None:
+    with blocking.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        send(producer)
+        ctrl_c_at("_begin", "hurry")
 
 
 def late_thread() -> None:
@@ -508,6 +565,42 @@ async def async_ctrl_c_in_with() -> None:
         await send_async(producer)
         signal.raise_signal(signal.SIGINT)
         await asyncio.Event().wait()
+
+
+async def async_uncaught_in_with() -> None:
+    async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        await send_async(producer)
+        raise ValueError("uncaught")
+
+
+async def async_ctrl_c_in_the_close() -> None:
+    async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        await send_async(producer)
+        asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGINT)
+
+
+async def async_ctrl_c_without_answers() -> None:
+    lifecycle.SILENCE_S = 0.1
+    await async_ctrl_c_in_with()
+
+
+async def async_second_ctrl_c() -> None:
+    async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+        await send_async(producer)
+        signal.raise_signal(signal.SIGINT)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGINT)
+
+
+async def async_sigterm_cancels() -> None:
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+    with contextlib.suppress(asyncio.CancelledError):
+        async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
+            await send_async(producer)
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.Event().wait()
 
 
 def async_loop_left() -> None:

@@ -14,7 +14,6 @@ from penstock.client import (
     ClientClosedError,
     Delivery,
     NewRecord,
-    OutcomeUnknownError,
     PenstockError,
     TopicPartition,
     UnknownTopicError,
@@ -178,7 +177,7 @@ def test_an_interrupted_wait_loses_no_record(served: ServedCluster, monkeypatch:
         assert offsets == list(range(10))
 
 
-def test_an_exception_inside_reports_what_was_not_sent(served: ServedCluster) -> None:
+def test_ctrl_c_inside_flushes(served: ServedCluster) -> None:
     served.cluster.create("orders")
     futures = []
 
@@ -189,7 +188,7 @@ def test_an_exception_inside_reports_what_was_not_sent(served: ServedCluster) ->
 
     with pytest.raises(KeyboardInterrupt):
         fail()
-    assert isinstance(futures[0].exception(60), ClientClosedError | OutcomeUnknownError)
+    assert futures[0].result(0).offset == 0
 
 
 def test_closing_raises_the_failure_that_nobody_got() -> None:

@@ -104,7 +104,8 @@ async def test_a_record_that_is_given_up_is_an_error(cluster: Cluster, policy, c
 
 async def test_a_record_that_a_producer_loses_is_an_error(cluster: Cluster, caplog) -> None:
     async with Producer(cluster.bootstrap()) as producer:
-        await producer.send("missing", b"")
+        kept = await producer.send("missing", b"")
+    assert kept.done()
     assert [line.levelname for line in caplog.records if "gave up 1 record" in line.message] == ["ERROR"]
 
 

@@ -1,5 +1,6 @@
 """However a program ends, its producer delivers each record once, or says how many it gives up."""
 
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -30,6 +31,13 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
     ("name", "code"),
     [
         ("exit_3_in_with", 3),
+        ("uncaught_in_with", 1),
+        ("ctrl_c_in_with", -signal.SIGINT),
+        ("ctrl_c_in_the_close", -signal.SIGINT),
+        ("async_uncaught_in_with", 1),
+        ("async_ctrl_c_in_with", -signal.SIGINT),
+        ("async_ctrl_c_in_the_close", -signal.SIGINT),
+        ("async_sigterm_cancels", 0),
         ("late_atexit", 0),
         ("child_with_late_thread", 0),
         ("async_sigterm_handler", 0),
@@ -99,8 +107,11 @@ def test_the_same_in_greenlets(served: ServedCluster, name: str, host: str) -> N
 @pytest.mark.parametrize(
     ("name", "records", "why"),
     [
-        ("uncaught_in_with", 100, "ValueError ended the producer's block"),
-        ("async_ctrl_c_in_with", 100, "CancelledError ended the producer's block"),
+        ("uncaught_without_answers", 100, "ValueError ended the producer's block, and no leader answered for 0.1 s"),
+        ("async_ctrl_c_without_answers", 100, "CancelledError ended the producer's block, and no leader answered"),
+        ("second_ctrl_c", 100, "its wait for the cluster was interrupted"),
+        ("two_ctrl_c_in_the_close", 100, "its wait for the cluster was interrupted"),
+        ("async_second_ctrl_c", 100, "its wait for the cluster was interrupted"),
         ("cluster_away", 100, "the program ended, and waited 0.1 s for the cluster"),
         ("async_results_awaited_after_exit", 100, "the program ended"),
         ("stuck_callback", 100, "the program ended before the producer had closed"),

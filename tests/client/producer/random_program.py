@@ -16,12 +16,14 @@ import threading
 from contextlib import suppress
 
 from penstock.client import BufferFullError, OutcomeUnknownError, PenstockError, Producer, blocking
+from penstock.client.producer import lifecycle
 from tests.client.conftest import is_ours
 
 KINDS = ("asyncio", "threads", "transactions", "blocking transactions")
 ENDS = ("close", "exit", "signal", "return", "hasty close", "interrupt", "exception")
-"""The first four wait for all records. With the KINDS, each pair comes up once in 28 seeds."""
-PATIENT_ENDS = ENDS[:4]
+"""With the KINDS, each pair comes up once in 28 seeds."""
+PATIENT_ENDS = tuple(end for end in ENDS if end != "hasty close")
+"""These wait for all records."""
 HANG_S = 120
 
 
@@ -220,6 +222,7 @@ async def turns(rng):
 
 
 if __name__ == "__main__":
+    lifecycle.SILENCE_S = 30  # a busy machine may take longer to connect and deliver
     gc.freeze()  # the children end sooner
     for seed in range(int(sys.argv[2]), int(sys.argv[2]) + int(sys.argv[3])):
         episode = Episode(sys.argv[1], seed)

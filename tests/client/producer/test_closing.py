@@ -1,6 +1,7 @@
 """A producer that closes before all is delivered: each record left has a result, and no failure is lost."""
 
 import asyncio
+import math
 
 import pytest
 
@@ -23,7 +24,7 @@ from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.protocol.reasons import Reason
 from tests.client.conftest import ServedCluster, is_ours
 from tests.client.reference_server import Cluster
-from tests.waiting import until
+from tests.waiting import spin_until, until
 
 pytestmark = pytest.mark.long
 
@@ -92,8 +93,9 @@ async def test_a_producer_abandoned_at_any_moment_of_its_start_leaves_no_task(cl
 
 @pytest.mark.parametrize("turns", range(1, 4))
 async def test_a_close_gives_each_record_a_result_whenever_all_tasks_are_cancelled(
-    cluster: Cluster, turns: int
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, turns: int
 ) -> None:
+    monkeypatch.setattr(lifecycle, "SILENCE_S", 0.05)
     cluster.create("orders")
     cluster.hold_answers, before = True, asyncio.all_tasks()
     producer = Producer(cluster.bootstrap())
@@ -108,6 +110,61 @@ async def test_a_close_gives_each_record_a_result_whenever_all_tasks_are_cancell
     await asyncio.wait([closing])
     assert closing.cancelled()
     assert isinstance(result.exception(), PenstockError)
+
+
+@pytest.mark.parametrize("place", ["block", "close"])
+async def test_cancellations_drop_no_record_however_many_come(cluster: Cluster, place: str) -> None:
+    """A cancel scope of AnyIO cancels at each turn of the event loop."""
+
+    async def program() -> None:
+        async with Producer(cluster.bootstrap(), linger_ms=60_000) as producer:
+            sent.append(await producer.send("orders", b"0"))
+            if place == "block":
+                await asyncio.Event().wait()
+
+    cluster.create("orders")
+    sent, task = [], asyncio.create_task(program())
+    await spin_until(lambda: sent)
+    await spin_until(lambda: not task.cancel())
+    assert task.cancelled()
+    assert sent[0].result().offset == 0
+
+
+async def test_after_an_exception_the_flush_goes_on_while_a_leader_answers(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each batch is answered in the last step before the close would give up."""
+    await_answer = lifecycle.ProducerLifecycle._await_answer
+
+    async def answer_one(life: lifecycle.ProducerLifecycle, since_ms: int) -> None:
+        cluster.answer_gate.set()
+        cluster.answer_gate.clear()
+        await until(lambda: life._dispatcher.answered_ms >= since_ms)
+        await until(lambda: cluster.produce_batches > sum(map(asyncio.Future.done, sent)) + 1 or sent[-1].done())
+        await_answer(life, 0, since_ms)
+
+    def step(life: lifecycle.ProducerLifecycle, steps: int, since_ms: float = math.inf) -> None:
+        if steps:
+            await_answer(life, steps, since_ms)
+        else:
+            answers.append(asyncio.create_task(answer_one(life, since_ms)))
+
+    async def program() -> None:
+        async with Producer(cluster.bootstrap(), batch_bytes=100, max_in_flight=1) as producer:
+            await producer.send_and_wait("orders", b"")
+            cluster.hold_answers = True
+            sent.extend([await producer.send("orders", bytes(100)) for _ in range(4)])
+            await until(lambda: cluster.produce_batches == 2)
+            raise KeyError("its own")
+
+    monkeypatch.setattr(lifecycle, "SILENCE_S", 0.05)
+    monkeypatch.setattr(lifecycle.ProducerLifecycle, "_await_answer", step)
+    cluster.create("orders")
+    sent, answers = [], []
+    with pytest.raises(KeyError):
+        await program()
+    await asyncio.gather(*answers)
+    assert [future.result().offset for future in sent] == [1, 2, 3, 4]
 
 
 async def test_a_close_goes_on_if_all_other_tasks_are_cancelled(cluster: Cluster) -> None:

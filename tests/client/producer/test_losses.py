@@ -1,14 +1,26 @@
-"""Failed records that nobody hears of are counted in one warning, and no others."""
+"""`flush` and `close` raise what the program has no other way to see. One warning counts what nobody hears of."""
 
 import asyncio
+import gc
+from collections.abc import Iterator
 from concurrent.futures import wait
+from contextlib import suppress
 
 import pytest
+import typer
 
-from penstock.client import Producer, UnknownTopicError, blocking
+from penstock.client import (
+    ClientClosedError,
+    Producer,
+    RecordTooLargeError,
+    UnknownPartitionError,
+    UnknownTopicError,
+    blocking,
+)
 from penstock.client.producer import deliveries
 from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
+from tests.refusing import REFUSING
 from tests.waiting import until
 
 NOBODY = "a producer gave up {} that nobody waited for: "
@@ -60,5 +72,133 @@ async def test_a_producer_that_stays_open_warns_too_and_only_once(
     producer.send_nowait("nope", b"")
     await producer.send("nope", b"")
     await until(lambda: bool(caplog.messages))
-    await producer.abandon()
+    with pytest.raises(UnknownTopicError):  # a log line does not reach the program
+        await producer.close()
     assert caplog.messages == [NOBODY.format("2 records") + NO_TOPIC]
+
+
+FAILURES = {
+    "unknown topic": (UnknownTopicError, {"topic": "nope"}),
+    "unknown partition": (UnknownPartitionError, {"topic": "orders", "partition": 7}),
+    "refused by the leader": (RecordTooLargeError, {"topic": "orders"}),
+}
+
+
+def failing(cluster: Cluster, failure: str) -> tuple[type[Exception], dict]:
+    cluster.create("orders")
+    cluster.faults.extend(["RECORD_TOO_LARGE"] * 100)
+    return FAILURES[failure]
+
+
+@pytest.fixture
+def no_collector() -> Iterator[None]:
+    """A future must not count as kept only because the producer has it in a cycle."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("tracing", [False, True])
+@pytest.mark.parametrize("end", ["flush", "close"])
+@pytest.mark.parametrize("failure", FAILURES)
+async def test_the_failure_of_a_dropped_future_is_raised(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, failure: str, end: str, tracing: bool
+) -> None:
+    error, record = failing(cluster, failure)
+    async with Producer(cluster.bootstrap(), tracing=tracing) as producer:
+        for _ in range(3):
+            await producer.send(value=b"", **record)
+        with pytest.raises(error, match="3 records failed"):
+            await getattr(producer, end)()
+    assert caplog.messages == []
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("tracing", [False, True])
+@pytest.mark.parametrize("end", ["flush", "close"])
+@pytest.mark.parametrize("failure", FAILURES)
+def test_the_blocking_producer_raises_it_too(served: ServedCluster, failure: str, end: str, tracing: bool) -> None:
+    error, record = failing(served.cluster, failure)
+    with blocking.Producer(served.cluster.bootstrap(), tracing=tracing) as producer:
+        for _ in range(3):
+            producer.send(value=b"", **record)
+        with pytest.raises(error, match="3 records failed"):
+            getattr(producer, end)()
+
+
+async def test_a_future_that_is_dropped_after_its_failure_counts_as_dropped(cluster: Cluster) -> None:
+    async with Producer(cluster.bootstrap()) as producer:
+        await until((await producer.send("nope", b"")).done)
+        with pytest.raises(UnknownTopicError):
+            await producer.flush()
+
+
+def test_records_that_a_close_gives_up_raise_with_the_cause() -> None:
+    producer = blocking.Producer(REFUSING, delivery_timeout_ms=600_000)
+    producer.open()
+    producer.send("orders", b"")
+    with pytest.raises(ClientClosedError, match=r"waited 0\.01 s for the cluster"):
+        producer.close(0.01)
+
+
+@pytest.mark.parametrize(
+    ("end", "raised"),
+    [
+        (SystemExit(), UnknownTopicError),
+        (SystemExit(0), UnknownTopicError),
+        (typer.Exit(), UnknownTopicError),
+        (SystemExit(3), SystemExit),
+        (typer.Exit(3), typer.Exit),
+        (KeyError("its own"), KeyError),
+    ],
+    ids=repr,
+)
+def test_a_block_that_has_lost_records_ends_with_a_failure(served: ServedCluster, end: BaseException, raised) -> None:
+    def program() -> None:
+        with blocking.Producer(served.cluster.bootstrap()) as producer:
+            producer.send("nope", b"")
+            raise end
+
+    with pytest.raises(raised):
+        program()
+
+
+async def test_a_program_that_can_see_its_failures_gets_no_exception(cluster: Cluster) -> None:
+    async def look_at_the_first_only() -> None:
+        futures = [await producer.send("nope", b"") for _ in range(3)]
+        await until(futures[-1].done)
+        assert futures[0].exception()
+
+    async with Producer(cluster.bootstrap()) as producer:
+        await look_at_the_first_only()
+        await producer.flush()
+        called, kept = [], await producer.send("nope", b"")
+        (await producer.send("nope", b"")).add_done_callback(lambda _: called.append(True))
+        with suppress(TimeoutError, UnknownTopicError):
+            async with asyncio.timeout(0):
+                await (await producer.send("nope", b""))
+        gc.collect()
+        await producer.flush()
+        assert (called, kept.done()) == ([True], True)
+        del kept
+
+
+def test_neither_does_such_a_blocking_program(served: ServedCluster) -> None:
+    served.cluster.create("orders")
+    served.cluster.faults.extend(["RECORD_TOO_LARGE"] * 100)
+    with blocking.Producer(served.cluster.bootstrap(), linger_ms=60_000) as producer:
+        called, kept = [], producer.send("orders", b"")
+        producer.send("orders", b"").add_done_callback(lambda _: called.append(True))
+        with pytest.raises(TimeoutError):
+            producer.send("orders", b"").result(0)
+        gc.collect()
+    assert (called, type(kept.exception())) == ([True], RecordTooLargeError)
+
+
+async def test_a_batch_callback_has_the_failures_of_dropped_futures(cluster: Cluster) -> None:
+    error, record = failing(cluster, "refused by the leader")
+    batches = []
+    async with Producer(cluster.bootstrap(), on_batch=batches.append) as producer:
+        await producer.send(value=b"", **record)
+    assert [type(batch.error) for batch in batches] == [error]

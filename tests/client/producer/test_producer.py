@@ -349,7 +349,8 @@ async def test_a_deleted_topic_fails_what_waits_and_a_new_one_of_its_name_is_fou
     cluster.create("orders")
     async with Producer(cluster.bootstrap(), linger_ms=50) as producer:
         await (await producer.send("orders", b"0"))
-        waiting = await producer.send("orders", b"1")
+        waiting = asyncio.get_running_loop().create_future()
+        producer.send_nowait("orders", b"1", on_delivery=waiting)  # after a stall, `send` would deliver it
         cluster.drop("orders")
         with pytest.raises(UnknownTopicError):
             await waiting
@@ -490,7 +491,7 @@ async def test_closing_reports_what_is_not_acknowledged(cluster: Cluster) -> Non
     await producer.close()
 
 
-async def test_an_exception_inside_ends_at_once_and_leaves_no_task(cluster: Cluster) -> None:
+async def test_an_exception_inside_flushes_and_leaves_no_task(cluster: Cluster) -> None:
     cluster.create("orders")
     before = asyncio.all_tasks()
     futures = []
@@ -503,8 +504,7 @@ async def test_an_exception_inside_ends_at_once_and_leaves_no_task(cluster: Clus
 
     with pytest.raises(KeyError):
         await fail()
-    with pytest.raises(ClientClosedError):
-        await futures[0]
+    assert futures[0].result().offset == 0
     assert {task for task in asyncio.all_tasks() - before if "penstock/client" in str(task.get_coro())} == set()
 
 

@@ -66,7 +66,7 @@ async def test_an_exception_aborts_and_goes_on(orders: Cluster) -> None:
         async def write() -> None:
             async with producer.transaction() as tx:
                 await tx.send_and_wait("orders", b"lost", partition=0)
-                await tx.send("orders", b"never sent", partition=1)
+                tx.send_nowait("orders", b"never sent", partition=1)
                 _ = 1 / 0
 
         with pytest.raises(ZeroDivisionError):
