@@ -1,9 +1,11 @@
 """Lets an application skip records that are delivered again, by marking each handled record in an SQLite file.
 
-Guarantees: a marked record is not handled again by any process that uses the same file, also after crashes. Two records
-with the same id are not handled at the same time in one process. If the process crashes after a wrapped handler has
-returned and before its mark is written, the handler runs again. `transaction` avoids that: it writes the effect and the
-mark together.
+A mark counts for the group or queue that has read the record, or else for all who give the same `scope`.
+
+Guarantees: they do not handle a marked record again in any process that uses the same file, also after crashes. Nor do
+they handle two records with the same id at the same time in one process. If the process crashes after a wrapped handler
+has returned and before its mark is written, the handler runs again. `transaction` avoids that: it writes the effect and
+the mark together.
 There is no guarantee for marks that were deleted because of their age or number, or between machines: each has its own
 file.
 """
@@ -25,8 +27,10 @@ from typing import Self, TypeAlias, TypeVar, cast
 from penstock.client.checks import between, invalid
 from penstock.client.clock import Clock, SystemClock
 from penstock.client.consumer.callables import check_has_run, check_runs
-from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore
+from penstock.client.consumer.group_records import GroupRecord
+from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore, Mark
 from penstock.client.consumer.processing.calls import is_asynchronous, run_returned
+from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.records import Record
 from penstock.client.tasks import spawn
 from penstock.protocol.lineage import ContinuedTopicId
@@ -35,8 +39,8 @@ __all__ = ["DeduplicationError", "Deduplicator", "by_header"]
 
 MessageId: TypeAlias = Callable[[Record], str | bytes]
 """A function that returns the id of a message, which is the same wherever the message is stored."""
-_RecordIds: TypeAlias = tuple[bytes, ...]
-"""The id of a record, and then those that it had in its topic's ancestors, oldest first."""
+_Claim: TypeAlias = tuple[str | None, bytes]
+"""The owner of a mark, and one of its ids."""
 MAX_ID_BYTES = 1024
 DAY_MS = 24 * 60 * 60 * 1000
 _RECORD_ID = struct.Struct(">IqqH")
@@ -64,6 +68,8 @@ def by_header(name: str) -> MessageId:
 class Deduplicator:
     """A durable filter for records that were handled before. Thread-safe. Use it as a context manager, or close it.
 
+    A mark counts only for the group or queue that has read the record. Consumers with neither share their marks.
+
     - `path`: an SQLite database, which is created if it does not exist. It may be the application's own.
     - `key`: returns the message id of a record. By default, a record is identified by topic, partition, offset and
       timestamp.
@@ -72,9 +78,10 @@ class Deduplicator:
       `consumer.topic_id`, a record is also recognized in a restored or promoted copy of its topic, under any name.
       The first such record of each topic logs a warning: if the handler's effects were lost with the cluster, it needs
       a new `scope` to make them again.
-    - `scope`: a name for the handler, if several handlers share the file.
-    - `keep_ms`, `keep_records`: how long marks are kept, and how many. Choose them to cover all records that may be
-      delivered again.
+    - `scope`: a name for the handler. Its marks then count under that name alone, in every group and queue. It keeps
+      apart handlers that get the same records in one group, or without a group.
+    - `keep_ms`, `keep_records`: how long marks are kept, and how many, in the whole file. Choose them to cover all
+      records that may be delivered again.
     """
 
     def __init__(  # noqa: PLR0913 - settings, by keyword
@@ -99,7 +106,7 @@ class Deduplicator:
             Path(path), DeduplicationRetention(keep_ms, keep_records), clock or SystemClock()
         )
         self._lock = threading.Lock()
-        self._claims: dict[bytes, Future[None]] = {}
+        self._claims: dict[_Claim, Future[None]] = {}
         """Ids whose handlers run in this process. The future is done when the handler has ended."""
         self._duplicates = 0
         self._warned: set[bytes] = set()
@@ -122,17 +129,18 @@ class Deduplicator:
 
     def seen(self, record: Record) -> bool:
         """Return whether the record is marked as done."""
-        return self._is_marked(record, self._ids(record))
+        return self._is_marked(record, self._mark_of(record))
 
     def done(self, record: Record) -> None:
         """Mark the record as done. Return when the mark is durable."""
-        self._marks.put(*self._ids(record))
+        self._marks.put(self._mark_of(record))
 
     def wrap(self, handler: H) -> H:
         """Return a handler that skips marked records, calls this one for the others, and marks them when it returns.
 
-        The wrapper of a coroutine function is a coroutine function. If the handler raises, the record is not marked. If
-        a plain handler returns an awaitable, its work is not done yet, and DeduplicationError is raised.
+        The wrapper of a coroutine function is a coroutine function. If the handler raises, the record is not marked.
+        Nor is a job that it puts back or gives up. If a plain handler returns an awaitable, its work is not done yet,
+        and DeduplicationError is raised.
         """
         check_runs("the handler", handler, is_awaited=True)
         if is_asynchronous(handler):
@@ -154,77 +162,81 @@ class Deduplicator:
         """Yield a connection to the database in a transaction that also marks the record, or None if it is marked.
 
         The transaction is committed when the block ends. Do not commit in the block. It blocks the thread, and other
-        threads that use this object, so do not await in the block.
+        threads that use this object, so do not await in the block. A job that the block puts back or gives up is not
+        marked.
         """
-        return self._transaction(record, self._ids(record))
+        return self._transaction(record, self._mark_of(record))
 
     @contextmanager
-    def _transaction(self, record: Record, ids: _RecordIds) -> Iterator[Connection | None]:
-        with self._marks.transaction(*ids) as connection:
+    def _transaction(self, record: Record, mark: Mark) -> Iterator[Connection | None]:
+        with self._marks.transaction(mark, functools.partial(_is_done, record)) as connection:
             if connection is None:
                 self._count_duplicate()
             yield connection
         if connection is None:
-            self._warn_if_inherited(record, ids)
+            self._warn_if_inherited(record, mark)
 
     def _run(self, handler: Callable[[Record], object], record: Record) -> object:
-        ids = self._ids(record)
-        while (running_claim := self._claim(ids)) is not None:
+        mark = self._mark_of(record)
+        while (running_claim := self._claim(mark)) is not None:
             wait([running_claim])
         try:
-            if self._is_duplicate(record, ids):
+            if self._is_duplicate(record, mark):
                 return None
             result = handler(record)
             if inspect.isawaitable(result):
                 raise DeduplicationError("the handler returned an awaitable: wrap the coroutine function itself")
             check_has_run("the handler", result, handler)
-            self._marks.put(*ids)
+            if _is_done(record):
+                self._marks.put(mark)
             return result
         finally:
-            self._release(ids)
+            self._release(mark)
 
     async def _run_async(self, handler: Callable[[Record], Awaitable[object]], record: Record) -> object:
-        ids = self._ids(record)
-        while (running_claim := self._claim(ids)) is not None:
+        mark = self._mark_of(record)
+        while (running_claim := self._claim(mark)) is not None:
             await asyncio.shield(asyncio.wrap_future(running_claim))
         try:
-            if await asyncio.to_thread(self._is_duplicate, record, ids):
+            if await asyncio.to_thread(self._is_duplicate, record, mark):
                 return None
             result = await run_returned(await handler(record), handler)
-            await _to_the_end(spawn(asyncio.to_thread(self._marks.put, *ids)))
+            if _is_done(record):
+                await _to_the_end(spawn(asyncio.to_thread(self._marks.put, mark)))
             return result
         finally:
-            self._release(ids)
+            self._release(mark)
 
-    def _claim(self, ids: _RecordIds) -> "Future[None] | None":
+    def _claim(self, mark: Mark) -> "Future[None] | None":
         """Claim the ids. If another handler has one, return a future that is done when that one has ended."""
+        claims = [(mark.owner, one) for one in mark.ids]
         with self._lock:
-            running_claim = next((self._claims[one] for one in ids if one in self._claims), None)
+            running_claim = next((self._claims[one] for one in claims if one in self._claims), None)
             if running_claim is None:
-                self._claims.update(dict.fromkeys(ids, Future()))
+                self._claims.update(dict.fromkeys(claims, Future()))
             return running_claim
 
-    def _release(self, ids: _RecordIds) -> None:
+    def _release(self, mark: Mark) -> None:
         with self._lock:
-            claim = self._claims[ids[0]]
-            for one in set(ids):
-                del self._claims[one]
+            claim = self._claims[mark.owner, mark.ids[0]]
+            for one in set(mark.ids):
+                del self._claims[mark.owner, one]
         claim.set_result(None)
 
-    def _is_duplicate(self, record: Record, ids: _RecordIds) -> bool:
-        if is_marked := self._is_marked(record, ids):
+    def _is_duplicate(self, record: Record, mark: Mark) -> bool:
+        if is_marked := self._is_marked(record, mark):
             self._count_duplicate()
         return is_marked
 
-    def _is_marked(self, record: Record, ids: _RecordIds) -> bool:
-        if is_marked := self._marks.has(*ids):
-            self._warn_if_inherited(record, ids)
+    def _is_marked(self, record: Record, mark: Mark) -> bool:
+        if is_marked := self._marks.has(mark):
+            self._warn_if_inherited(record, mark)
         return is_marked
 
-    def _warn_if_inherited(self, record: Record, ids: _RecordIds) -> None:
+    def _warn_if_inherited(self, record: Record, mark: Mark) -> None:
         """Warn once for each topic if a marked record has its mark from another topic."""
-        topic = ids[0][1 + _RECORD_ID.size :]  # its id, and the scope
-        if self._topic_id is None or topic in self._warned or self._marks.has_own(ids[0]):
+        topic = mark.ids[0][1 + _RECORD_ID.size :]  # its id, and the scope
+        if self._topic_id is None or topic in self._warned or self._marks.has_own(mark):
             return
         with self._lock:
             is_first = topic not in self._warned
@@ -236,10 +248,13 @@ class Deduplicator:
         with self._lock:
             self._duplicates += 1
 
-    def _ids(self, record: Record) -> _RecordIds:
-        """Return the ids for the mark. Two records that count as different have none in common."""
+    def _mark_of(self, record: Record) -> Mark:
         if not isinstance(record, Record):
             raise DeduplicationError(f"{type(record).__name__} is not a Record: parse in the handler, not before it")
+        return Mark(self._ids(record), None if self._scope else _reader_of(record))
+
+    def _ids(self, record: Record) -> tuple[bytes, ...]:
+        """Return the ids for the mark. Two records that count as different have none in common."""
         if self._key is not None:
             raw_id: object = self._key(record)
             message_id = raw_id.encode() if isinstance(raw_id, str) else raw_id
@@ -258,6 +273,25 @@ class Deduplicator:
     def _id_in(self, topic: bytes, record: Record) -> bytes:
         packed = _RECORD_ID.pack(record.partition, record.offset, record.timestamp_ms, len(topic))
         return (b"n" if self._topic_id is None else b"i") + packed + topic + self._scope
+
+
+def _reader_of(record: Record) -> str:
+    """Return who has read the record, as the owner of its mark. Stored marks depend on it, so it must never change."""
+    if isinstance(record, GroupRecord):
+        return f"group {record.group}"
+    lease = _lease_of(record)
+    return "" if lease is None else f"queue {lease.queue}"
+
+
+def _is_done(record: Record) -> bool:
+    """Return whether a record is done, now that its handler has returned. A job may be meant to come again."""
+    lease = _lease_of(record)
+    return lease is None or not lease.is_declined
+
+
+def _lease_of(record: Record) -> Lease | None:
+    """A job that a test of the application has made has no lease."""
+    return getattr(record, "lease", None) if isinstance(record, Job) else None
 
 
 async def _to_the_end(marking: "asyncio.Task[None]") -> None:

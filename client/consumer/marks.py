@@ -8,12 +8,16 @@ every PURGE_EVERY new marks some of the oldest are deleted.
 A record that a restore or a mirror has copied also has *former* ids, oldest first: those in the topics that it came
 through. It is marked if any of its ids is. Its row has its present id, which is all that versions up to 0.18 look for,
 and its first one, by which other copies of the record are recognized.
+
+A mark with an *owner* counts only for that owner. One without counts for all: versions up to 0.21 write no others. They
+may share the file during a deploy, so they must find each mark, and a record's first mark has its plain id. As ids are
+unique, the marks of further owners have the owner in their id, and are found by `first_id`.
 """
 
 import sqlite3
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -31,13 +35,19 @@ CREATE TABLE IF NOT EXISTS penstock_done (number INTEGER PRIMARY KEY AUTOINCREME
     done_ms INTEGER NOT NULL);
 CREATE INDEX IF NOT EXISTS penstock_done_by_time ON penstock_done (done_ms);
 """
-_HAS_FIRST_ID = "SELECT 1 FROM pragma_table_info('penstock_done') WHERE name = 'first_id'"
-_ADD_FIRST_ID = (
-    "ALTER TABLE penstock_done ADD COLUMN first_id BLOB",
-    "CREATE INDEX penstock_done_by_first_id ON penstock_done (first_id) WHERE first_id IS NOT NULL",
-)
-_MARKED = "SELECT 1 FROM penstock_done WHERE id = :id OR first_id = :id"
-_MARKED_ITSELF = "SELECT 1 FROM penstock_done WHERE id = :id"
+_HAS_COLUMN = "SELECT 1 FROM pragma_table_info('penstock_done') WHERE name = ?"
+_ADDED_COLUMNS = {
+    "first_id": (
+        "ALTER TABLE penstock_done ADD COLUMN first_id BLOB",
+        "CREATE INDEX penstock_done_by_first_id ON penstock_done (first_id) WHERE first_id IS NOT NULL",
+    ),
+    "owner": ("ALTER TABLE penstock_done ADD COLUMN owner TEXT",),
+}
+_MARKED = """
+SELECT 1 FROM penstock_done WHERE (id = :id OR id = :owned_id OR first_id = :id) AND (owner IS NULL OR owner = :owner)
+"""
+_MARKED_ITSELF = "SELECT 1 FROM penstock_done WHERE id IN (:id, :owned_id) AND (owner IS NULL OR owner = :owner)"
+_INSERT = "INSERT INTO penstock_done (id, first_id, owner, done_ms) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
 _TOO_OLD = "SELECT number FROM penstock_done WHERE done_ms < ? ORDER BY done_ms LIMIT ?"
 _TOO_MANY = "SELECT number FROM penstock_done WHERE number <= (SELECT max(number) FROM penstock_done) - ? LIMIT ?"
 
@@ -51,6 +61,14 @@ class DeduplicationRetention(NamedTuple):
 
     keep_ms: int
     keep_records: int
+
+
+class Mark(NamedTuple):
+    """What is stored for a record that was handled."""
+
+    ids: tuple[bytes, ...]
+    """The id of the record, and then its former ids. None begins with "o"."""
+    owner: str | None
 
 
 class DeduplicationStore:
@@ -89,7 +107,8 @@ class DeduplicationStore:
             (mode,) = connection.execute("PRAGMA journal_mode=WAL").fetchone()
             connection.execute("PRAGMA synchronous=FULL")
             connection.executescript(_TABLES)
-            _add_first_id(connection)
+            for column in _ADDED_COLUMNS:
+                _add_column(connection, column)
         except BaseException:
             connection.close()
             raise
@@ -99,30 +118,31 @@ class DeduplicationStore:
             raise DeduplicationError(text)
         return connection
 
-    def has(self, identity: bytes, *former: bytes) -> bool:
-        """Return whether this id is marked."""
+    def has(self, mark: Mark) -> bool:
+        """Return whether one of the ids has a mark that counts for this owner."""
         with self._held(), self._wrapping_errors():
-            return self._has(identity, *former)
+            return self._has(mark)
 
-    def has_own(self, identity: bytes) -> bool:
-        """Return whether a mark was made under this very id, and not in another copy of the record."""
+    def has_own(self, mark: Mark) -> bool:
+        """Return whether such a mark was made under the present id, and not in another copy of the record."""
         with self._held(), self._wrapping_errors():
-            return bool(self._connection.execute(_MARKED_ITSELF, {"id": identity}).fetchall())
+            return self._finds(_MARKED_ITSELF, mark.ids[0], mark.owner)
 
-    def put(self, identity: bytes, *former: bytes) -> None:
-        """Mark this id. Return when the mark is durable."""
+    def put(self, mark: Mark) -> None:
+        """Store a mark. Return when it is durable."""
         with self._held(), self._wrapping_errors(), self._written():
-            self._insert(identity, *former)
+            self._insert(mark)
 
     @contextmanager
-    def transaction(self, identity: bytes, *former: bytes) -> Iterator[sqlite3.Connection | None]:
-        """Yield the connection in a transaction that also writes the mark, or None if the id is already marked.
+    def transaction(self, mark: Mark, is_done: Callable[[], bool]) -> Iterator[sqlite3.Connection | None]:
+        """Yield the connection in a transaction, or None if the record is already marked.
 
-        An exception rolls the transaction back. The statements in the block cannot end the transaction.
+        The transaction also writes the mark, if `is_done` says so after the block. An exception rolls it back. The
+        statements in the block cannot end it.
         """
         with self._held(), self._written():
             with self._wrapping_errors():
-                is_marked = self._has(identity, *former)
+                is_marked = self._has(mark)
             if is_marked:
                 yield None
                 return
@@ -136,20 +156,27 @@ class DeduplicationStore:
             finally:
                 self._connection.set_authorizer(None)
             with self._wrapping_errors():
-                self._insert(identity, *former)
+                if is_done():
+                    self._insert(mark)
 
     def close(self) -> None:
         """Close the database. Marks stay."""
         with self._held():
             self._connection.close()
 
-    def _has(self, identity: bytes, *former: bytes) -> bool:
-        return any(self._connection.execute(_MARKED, {"id": one}).fetchall() for one in (identity, *former))
+    def _has(self, mark: Mark) -> bool:
+        return any(self._finds(_MARKED, one, mark.owner) for one in mark.ids)
 
-    def _insert(self, identity: bytes, *former: bytes) -> None:
-        now_ms = self._clock.wall_ms()
-        statement = "INSERT INTO penstock_done (id, done_ms, first_id) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
-        self._connection.execute(statement, (identity, now_ms, former[0] if former else None))
+    def _finds(self, query: str, identity: bytes, owner: str | None) -> bool:
+        parameters = {"id": identity, "owned_id": _owned_id(identity, owner), "owner": owner}
+        return bool(self._connection.execute(query, parameters).fetchall())
+
+    def _insert(self, mark: Mark) -> None:
+        (identity, *former), owner, now_ms = mark.ids, mark.owner, self._clock.wall_ms()
+        first_id = former[0] if former else None
+        is_first = self._connection.execute(_INSERT, (identity, first_id, owner, now_ms)).rowcount > 0
+        if not is_first and not self._finds(_MARKED_ITSELF, identity, owner):
+            self._connection.execute(_INSERT, (_owned_id(identity, owner), first_id or identity, owner, now_ms))
         if self._puts % PURGE_EVERY == 0:
             self._purge(now_ms)
         self._puts += 1
@@ -195,12 +222,18 @@ class DeduplicationStore:
             raise DeduplicationError(f"the store of marks at {self._path} failed: {error}") from error
 
 
-def _add_first_id(connection: sqlite3.Connection) -> None:
+def _owned_id(identity: bytes, owner: str | None) -> bytes:
+    """Return the id of a mark whose record has a mark of another owner already."""
+    name = (owner or "").encode()
+    return b"o" + len(name).to_bytes(4) + name + identity
+
+
+def _add_column(connection: sqlite3.Connection, name: str) -> None:
     """Add the column unless the table has it. Another process may do so at the same time."""
-    if connection.execute(_HAS_FIRST_ID).fetchall():
+    if connection.execute(_HAS_COLUMN, (name,)).fetchall():
         return
     connection.execute("BEGIN IMMEDIATE")
-    for statement in () if connection.execute(_HAS_FIRST_ID).fetchall() else _ADD_FIRST_ID:
+    for statement in () if connection.execute(_HAS_COLUMN, (name,)).fetchall() else _ADDED_COLUMNS[name]:
         connection.execute(statement)
     connection.execute("COMMIT")
 

@@ -17,6 +17,7 @@ class Lease:
         "began_ms",
         "duration_ms",
         "extend_until_ms",
+        "is_declined",
         "is_extending",
         "is_last",
         "is_lost",
@@ -24,13 +25,15 @@ class Lease:
         "is_settled",
         "owner",
         "place",
+        "queue",
         "receipt",
         "until_ms",
     )
 
     def __init__(
-        self, receipt: bytes, place: tuple[str, int, int], owner: str, duration_ms: int, until_ms: int
+        self, queue: str, receipt: bytes, place: tuple[str, int, int], owner: str, duration_ms: int, until_ms: int
     ) -> None:
+        self.queue = queue
         self.receipt = receipt
         self.place = place
         """The job's topic, partition and offset."""
@@ -49,6 +52,8 @@ class Lease:
         self.is_extending = False
         self.is_settled = False
         """The job's result (its settlement) was given, and further ones are ignored. It may not be durable yet."""
+        self.is_declined = False
+        """The application has put the job back or given it up. The thread that does so sets this at once."""
         self.is_over = False
         """The worker has seen `until_ms` pass. An extension may still succeed."""
         self.is_lost = False
@@ -78,7 +83,7 @@ def held_until_ms(began_ms: int, duration_ms: int) -> int:
     return began_ms + duration_ms - duration_ms // DRIFT_PARTS
 
 
-def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
+def jobs_of(queue: str, response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
     """Return the jobs in the response to a Take that was sent at `sent_ms`."""
     duration_ms = response.lease.ToMilliseconds()
     until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
@@ -92,7 +97,7 @@ def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
         headers = tuple([(one.key, one.value if one.HasField("value") else None) for one in message.headers])
         job: Job = tuple.__new__(Job, (*location, time_ms, key, value, headers, NO_LEADER_EPOCH))
         job.deliveries = message.deliveries
-        job.lease = Lease(message.receipt, location, owner, duration_ms, until_ms)
+        job.lease = Lease(queue, message.receipt, location, owner, duration_ms, until_ms)
         job.lease.is_last = 0 < max_deliveries <= job.deliveries or (response.suspect and not max_deliveries)
         jobs.append(job)
     return jobs

@@ -293,7 +293,7 @@ class QueueReader:
         with contextlib.suppress(PenstockError):  # a lasting error shows at the Take that follows
             response = await self._coordinator.take(request, TAKE_TIMEOUT_MS + WATCH_MS)
             self._is_idle = response.can_watch and response.waited.ToMilliseconds() > WATCH_MS - TAKE_WAIT_MS
-            for job in jobs_of(response, sent_ms, self._owner):  # the call has reached an older node after all
+            for job in jobs_of(self.config.queue, response, sent_ms, self._owner):  # it has reached an older node
                 self.settle(job.lease, UNTOUCHED, self.now_ms())
 
     def end_watch(self) -> None:
@@ -457,6 +457,9 @@ class QueueReader:
         if given_up := [lease for lease in ending if not (lease.is_settled or lease.is_lost)]:
             text = self.wording.given_up if action == GIVE_UP else self.wording.used_up
             self._log(logging.ERROR, text, given_up, reason or "no reason was given")
+        if action != DONE:
+            for lease in leases:
+                lease.is_declined = True
         self._by_hand.append((leases, action, int(delay_ms), reason))
         call_on(self._session.loop, self.take_by_hand)
 
@@ -671,7 +674,7 @@ class QueueReader:
         if response.suspect and response.jobs and self._source.style is Style.BY_HAND:
             self._source.may_pass = await self._may_pass(response.jobs[0], response.max_deliveries)
         if owner == self._owner:  # else the cluster was replaced during the call
-            jobs, size = jobs_of(response, sent_ms, owner), response.ByteSize()
+            jobs, size = jobs_of(self.config.queue, response, sent_ms, owner), response.ByteSize()
             self._separation.on_answer(self._source, jobs, size, self.now_ms(), is_suspect=response.suspect)
             self._queue_id = self._queue_id or response.queue_id
         if not sent:  # a Take with settlements does not wait for jobs, so it may have missed some

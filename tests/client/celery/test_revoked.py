@@ -137,7 +137,7 @@ def test_another_record_is_no_revocation(value: bytes | None) -> None:
     ],
 )
 def test_a_lease_is_over_if_the_job_may_be_gone(now_ms: int, flags: list[str], expected: bool) -> None:
-    lease = Lease(b"", ("topic", 0, 0), "owner", 1_000, 1_000)
+    lease = Lease("queue", b"", ("topic", 0, 0), "owner", 1_000, 1_000)
     for flag in flags:
         setattr(lease, flag, True)
     assert starts.is_over(lease, now_ms) is expected

@@ -1,6 +1,7 @@
 """The deduplicator: what it remembers over crashes, its bounds, its transactions, several threads and processes."""
 
 import asyncio
+import pickle
 import sqlite3
 import struct
 import subprocess
@@ -15,7 +16,9 @@ import pytest
 
 from penstock.client import DeduplicationError, Deduplicator, InvalidRequestError, Record, by_header
 from penstock.client.clock import SystemClock
+from penstock.client.consumer.group_records import record_class_of
 from penstock.client.consumer.marks import PURGE_EVERY
+from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
 
 pytestmark = pytest.mark.quick
@@ -193,6 +196,113 @@ def test_scopes_do_not_see_each_other(path: Path) -> None:
         assert not bill.seen(record(1))
 
 
+def in_group(group: str, one: Record) -> Record:
+    return record_class_of(group)(*one)
+
+
+def in_queue(queue: str, one: Record) -> Job:
+    job = Job(*one)
+    job.lease = Lease(queue, b"receipt", one[:3], "owner", 1_000, 1_000)
+    return job
+
+
+def by_each_reader(one: Record) -> list[Record]:
+    return [in_group("mail", one), in_group("bill", one), in_queue("mail", one), in_queue("bill", one), one]
+
+
+def runs(made: Deduplicator, way: str, one: Record) -> bool:
+    """Meet a record, and return whether its work was done."""
+    if way == "transaction":
+        with made.transaction(one) as database:
+            return database is not None
+    if way == "by hand":
+        is_new = not made.seen(one)
+        made.done(one)
+        return is_new
+    return bool(asyncio.run(made.wrap(AsyncMock())(one)) if way == "wrap async" else made.wrap(repr)(one))
+
+
+@pytest.mark.parametrize("key", [None, lambda _: "message"])
+@pytest.mark.parametrize("way", ["by hand", "wrap", "wrap async", "transaction"])
+def test_a_mark_counts_only_for_its_group_or_queue_unless_it_has_a_scope(path: Path, way: str, key) -> None:
+    records = by_each_reader(record(1))
+    with Deduplicator(path, key=key) as made:
+        assert [runs(made, way, one) for one in records * 2] == [True] * 5 + [False] * 5
+    with Deduplicator(path, key=key, scope="mail") as made:
+        assert [runs(made, way, one) for one in records] == [True] + [False] * 4
+
+
+def test_the_record_of_a_group_is_like_any_other_and_its_copies_keep_the_group(path: Path) -> None:
+    plain, one = record(1), in_group("mail", record(1))
+    assert (one, hash(one), repr(one), sys.getsizeof(one)) == (plain, hash(plain), repr(plain), sys.getsizeof(plain))
+    with Deduplicator(path) as made:
+        made.done(one)
+        assert made.seen(pickle.loads(pickle.dumps(one)))
+        assert made.seen(one._replace(value=b"parsed"))
+
+
+def test_each_group_finds_its_own_marks_in_the_copies_of_a_topic(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    lineage = NO_LINEAGE.continued(b"a" * 16, [3])
+    ids = {"orders": b"a" * 16} | {name: id_with_lineage(name.encode() * 4, lineage) for name in ("copy", "twin")}
+    with Deduplicator(path, topic_id=ids.__getitem__) as made:
+        for one in by_each_reader(record(0))[:2] + by_each_reader(record(1, topic="copy"))[:2]:
+            made.done(one)
+            assert made.seen(one)
+        assert not caplog.messages
+        for copied in (record(0, topic="copy"), record(1, topic="twin")):
+            assert [made.seen(one) for one in by_each_reader(copied)] == [True, True, False, False, False]
+
+
+class Version21:
+    """The statements with which Penstock 0.21 uses the file."""
+
+    def __init__(self, path: Path) -> None:
+        self.connection = sqlite3.connect(path, isolation_level=None)
+        self.connection.executescript("""
+            PRAGMA journal_mode=WAL;
+            CREATE TABLE penstock_done (number INTEGER PRIMARY KEY AUTOINCREMENT, id BLOB NOT NULL UNIQUE,
+                done_ms INTEGER NOT NULL);
+            CREATE INDEX penstock_done_by_time ON penstock_done (done_ms);
+            ALTER TABLE penstock_done ADD COLUMN first_id BLOB;
+            CREATE INDEX penstock_done_by_first_id ON penstock_done (first_id) WHERE first_id IS NOT NULL;
+        """)
+
+    def close(self) -> None:
+        self.connection.close()
+
+    def done(self, offset: int) -> None:
+        insert = "INSERT INTO penstock_done (id, done_ms, first_id) VALUES (?, 1000000, NULL) ON CONFLICT DO NOTHING"
+        self.connection.execute(insert, (self._id(offset),))
+
+    def seen(self, offset: int) -> bool:
+        query = "SELECT 1 FROM penstock_done WHERE id = :id OR first_id = :id"
+        return bool(self.connection.execute(query, {"id": self._id(offset)}).fetchall())
+
+    def _id(self, offset: int) -> bytes:
+        return b"n" + struct.pack(">IqqH", 0, offset, 1000 + offset, 6) + b"orders"
+
+
+def test_marks_of_0_21_count_for_all_and_its_processes_find_the_new_ones(path: Path) -> None:
+    with closing(Version21(path)) as older:
+        older.done(0)
+        with Deduplicator(path, clock=Clock()) as made:
+            older.done(1)
+            assert all(made.seen(one) for offset in (0, 1) for one in by_each_reader(record(offset)))
+            made.done(in_group("mail", record(2)))
+            assert [older.seen(offset) for offset in range(4)] == [True, True, True, False]
+
+
+def test_the_mark_of_a_group_that_lags_outlasts_that_of_the_first(path: Path) -> None:
+    clock, records = Clock(), by_each_reader(record(0))[:2]
+    with closing(Version21(path)) as older:
+        for one in (*records, record(1)):
+            with Deduplicator(path, keep_ms=1000, clock=clock) as made:  # its first mark purges
+                made.done(one)
+                seen = [made.seen(one) for one in records]
+            clock.now_ms += 600
+        assert (seen, older.seen(0)) == ([False, True], True)
+
+
 def test_an_effect_and_its_mark_are_one(path: Path) -> None:
     with Deduplicator(path) as made:
         with made.transaction(record(0)) as database:
@@ -264,7 +374,7 @@ def test_old_marks_and_marks_beyond_the_number_go(path: Path) -> None:
         clock.now_ms += 1001
         with marks._held(), marks._written():  # without the disk's time for each
             for offset in range(3, PURGE_EVERY):
-                marks._insert(*made._ids(record(offset)))
+                marks._insert(made._mark_of(record(offset)))
         made.done(record(PURGE_EVERY))  # the one that purges
         assert not made.seen(record(2))
         assert not made.seen(record(PURGE_EVERY - 100))

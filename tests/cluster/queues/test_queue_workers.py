@@ -18,6 +18,7 @@ from penstock.client import (
     Admin,
     Consumer,
     DeadLetter,
+    Deduplicator,
     HandlerError,
     InvalidRequestError,
     Job,
@@ -111,6 +112,41 @@ async def test_a_job_is_the_record_that_a_consumer_reads(calm_cluster):
             assert records[0].deliveries == 0
             consumer.done(pickle.loads(pickle.dumps(jobs)))
         await queue.until(done=3, open=0)
+
+
+@pytest.mark.parametrize("way", ["plain", "coroutine", "transaction"])
+async def test_a_deduplicator_skips_no_job_that_was_put_back_given_up_or_done_by_another_queue(
+    calm_cluster, tmp_path, way
+):
+    def send(job):
+        calls.append(job.deliveries)
+        if len(calls) == 1:
+            consumer.again(job)
+        elif len(calls) == 2:
+            consumer.give_up(job)
+
+    async def send_later(job):
+        send(job)
+
+    def store(job):
+        with marks.transaction(job) as database:
+            if database is not None:
+                send(job)
+
+    calls = []
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(b"mail")
+        with Deduplicator(tmp_path / "shop.db") as marks:
+            handler = {"plain": marks.wrap(send), "coroutine": marks.wrap(send_later), "transaction": store}[way]
+            async with worker(queue) as consumer:
+                await process_until(queue, consumer, handler, {"given_up": 1, "dying": 0})
+                await queue.call("RetryJobs")
+                await process_until(queue, consumer, handler, {"done": 1})
+            assert calls == [1, 2, 1]
+            async with Consumer(calm_cluster.bootstrap, queue=f"{queue.name}-2", topics=[queue.topic]) as other:
+                (job,) = await poll_exactly(other, 1)
+                assert not marks.seen(job)
+                other.done(job)
 
 
 async def test_retries_and_dead_letters_in_a_queue_that_is_made_for_them(calm_cluster, caplog):

@@ -27,7 +27,7 @@ def jobs(count, sent_ms=0, waited_ms=0):
     )
     response.lease.FromMilliseconds(LEASE_MS)
     response.waited.FromMilliseconds(waited_ms)
-    return jobs_of(response, sent_ms, "owner")
+    return jobs_of("queue", response, sent_ms, "owner")
 
 
 def holding(count):

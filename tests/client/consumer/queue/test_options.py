@@ -88,7 +88,7 @@ async def finished(result):
 @FACES
 async def test_methods_of_partitions_and_wrong_jobs_are_refused(face):
     consumer, foreign = face(REFUSING, **WORKER), Job(*FIELDS)
-    foreign.lease = Lease(b"receipt", FIELDS[:3], "another", 1_000, 0)
+    foreign.lease = Lease("queue", b"receipt", FIELDS[:3], "another", 1_000, 0)
     await finished(consumer.open())
     try:
         for name, arguments in OF_PARTITIONS.items():
