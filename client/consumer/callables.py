@@ -7,24 +7,22 @@ A lambda or a decorator hides it, so the results of calls are checked too.
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Coroutine
 from functools import lru_cache, partial
-from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, FunctionType, GeneratorType
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
+from typing import Any, TypeGuard
 
 from penstock.client.checks import invalid
 from penstock.client.errors import InvalidRequestError
 from penstock.protocol.reasons import Reason
 
-MAX_WRAPPERS = 20
-"""How many decorators of a function are looked through."""
 MAX_WARNINGS = 1000
 """How many warnings are remembered, so that they are not repeated."""
 _LOG = logging.getLogger("penstock.client")
 
 
 class NeverRunError(InvalidRequestError):
-    """A function of the application has returned a coroutine or a generator, which nobody runs."""
+    """A function of the application has returned a coroutine, a generator or a `map`, which nobody runs."""
 
 
 def check_runs(name: str, function: object, *, is_awaited: bool) -> None:
@@ -35,50 +33,49 @@ def check_runs(name: str, function: object, *, is_awaited: bool) -> None:
         raise invalid(f"{name} is a coroutine function, which would not be awaited: use a plain function")
 
 
-def check_has_run(name: str, result: object, function: object = None) -> None:
-    """Raise NeverRunError if this result of a call of `function` is a body that has not begun.
+def check_has_run(name: str, result: object, function: object) -> None:
+    """Raise NeverRunError if this result of a call of `function` is work that has not begun.
 
-    Another function's generator may be the result of work that was done, as that of `Executor.map` is. That only
-    causes a warning.
+    A generator of the standard library may be the result of work that goes on elsewhere, as that of `Executor.map`
+    is. That only causes a warning.
     """
-    if isinstance(result, CoroutineType) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
+    if is_new_coroutine(result):
         result.close()
-        raise NeverRunError(Reason.INVALID_ARGUMENT, f"{name} has returned a coroutine, which is not awaited")
-    is_new = isinstance(result, GeneratorType) and inspect.getgeneratorstate(result) == inspect.GEN_CREATED
-    if not (is_new or isinstance(result, AsyncGeneratorType)):
+        raise _never_run(name, function, "a coroutine, which is not awaited")
+    if isinstance(result, map):
+        raise _never_run(name, function, "a `map`, which calls nothing by itself. Iterate over it")
+    frame = _frame_if_new_generator(result)
+    if frame is None:
         return
-    frame: FrameType | None = getattr(result, "gi_frame", None) or getattr(result, "ag_frame", None)
-    if frame is None or frame.f_code.co_name == "<genexpr>":
-        return
-    is_standard = frame.f_globals.get("__name__", "").partition(".")[0] in sys.stdlib_module_names
-    if not is_standard and _is_body_of(function, frame.f_code):
-        raise NeverRunError(Reason.INVALID_ARGUMENT, f"{name} has returned a generator, whose code has not run")
-    _warn_once(name, frame.f_code.co_qualname)
+    generator = frame.f_code.co_qualname
+    if frame.f_globals.get("__name__", "").partition(".")[0] not in sys.stdlib_module_names:
+        raise _never_run(name, function, f"a generator of {generator}, whose code has not run. Iterate over it")
+    _warn_once(name, generator)
 
 
-def _is_body_of(function: object, code: CodeType) -> bool:
-    """Return whether the function has this code behind its decorators, or is a lambda that calls it by name."""
-    for _ in range(MAX_WRAPPERS):
-        own: CodeType | None = getattr(function, "__code__", None)
-        if own is code or any(one.__code__ is code for one in _enclosed_by(function)):
-            return True
-        if own is not None and own.co_name == "<lambda>":
-            return code.co_name in own.co_names
-        function = function.func if isinstance(function, partial) else getattr(function, "__wrapped__", None)
-    return False
+def is_new_coroutine(result: object) -> TypeGuard[Coroutine[Any, Any, object]]:
+    """Return whether this is a coroutine that has not begun. One of Cython or aiohttp cannot say, and counts as new."""
+    if isinstance(result, CoroutineType):
+        return inspect.getcoroutinestate(result) == inspect.CORO_CREATED
+    return isinstance(result, Coroutine)
 
 
-def _enclosed_by(function: object) -> Iterator[FunctionType]:
-    """Yield the functions in a closure, where a decorator without `functools.wraps` keeps the one that it wraps."""
-    for cell in getattr(function, "__closure__", None) or ():
-        with suppress(ValueError):  # the variable has no value
-            if isinstance(cell.cell_contents, FunctionType):
-                yield cell.cell_contents
+def _frame_if_new_generator(result: object) -> FrameType | None:
+    if isinstance(result, GeneratorType):
+        return result.gi_frame if inspect.getgeneratorstate(result) == inspect.GEN_CREATED else None
+    frame = result.ag_frame if isinstance(result, AsyncGeneratorType) else None
+    # Python 3.11 has no `getasyncgenstate`.
+    return frame if frame is not None and frame.f_lineno == frame.f_code.co_firstlineno else None
+
+
+def _never_run(name: str, function: object, what: str) -> NeverRunError:
+    function_name = getattr(function, "__qualname__", type(function).__qualname__)
+    return NeverRunError(Reason.INVALID_ARGUMENT, f"{name} has returned {what} (in {function_name})")
 
 
 @lru_cache(MAX_WARNINGS)
 def _warn_once(name: str, generator: str) -> None:
-    _LOG.warning("%s has returned a generator of %s. Its code is not run, and its errors are not seen", name, generator)
+    _LOG.warning("%s has returned a generator of %s. Nobody waits for its results, or sees its errors", name, generator)
 
 
 def _is(kind: Callable[[object], bool], function: object) -> bool:

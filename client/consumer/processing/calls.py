@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeAlias, cast
 
-from penstock.client.consumer.callables import check_has_run
+from penstock.client.consumer.callables import check_has_run, is_new_coroutine
 from penstock.client.consumer.processing.daemon_pool import DaemonThreadPool
 from penstock.client.consumer.processing.options import Handler, Parse
 from penstock.client.errors import UndecodableRecordError
@@ -48,9 +48,9 @@ async def result_of(future: Future[object]) -> object:
         del future, waiter  # they hold a handler's error, whose traceback holds this frame
 
 
-async def run_returned(result: object, handler: object = None) -> object:
-    """Await the coroutine that a handler has returned unawaited. Raises NeverRunError for its generator."""
-    while inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
+async def run_returned(result: object, handler: object) -> object:
+    """Await the coroutine that a handler has returned unawaited. Raises NeverRunError for a new generator."""
+    while is_new_coroutine(result):
         result = await result
     check_has_run("the handler", result, handler)
     return result
@@ -84,8 +84,8 @@ class HandlerInvoker:
         """Call the handler for this record. Raises its exceptions, and UnparsableError if `parse` has raised.
 
         If a plain handler returns something to await, `on_awaitable` says whether that is still wanted. If it is, the
-        call can be cancelled from then on. If it is not, UnwantedError is raised. If the handler only returns its
-        own generator, NeverRunError is raised.
+        call can be cancelled from then on. If it is not, UnwantedError is raised. If the handler returns a
+        generator that has not started, NeverRunError is raised.
         """
         if self._decode is not None:
             try:

@@ -5,6 +5,7 @@ import functools
 import gc
 import signal
 import weakref
+from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextvars import Context, ContextVar
 
@@ -308,10 +309,22 @@ HIDDEN = [lambda _: generator(), lambda record: async_generator(record.value), d
 HIDDEN += [(lambda function: lambda record: function(record))(generator)]  # noqa: PLC3002, PLW0108 - a decorator without `wraps`
 
 
+def delegating(record):
+    return generator(record)
+
+
+async def delegating_later(record):
+    return async_generator(record)
+
+
+HIDDEN += [delegating, delegating_later, lambda record: (print(byte) for byte in record.value)]
+HIDDEN += [lambda record: map(print, record.value)]
+
+
 @pytest.mark.parametrize("handler", GENERATORS + HIDDEN)
 async def test_a_handler_that_would_never_run_is_refused_whatever_the_policy(cluster, consumer, handler):
     fill(cluster, [b"a"])
-    with pytest.raises(InvalidRequestError, match=r"the handler has (a `yield`|returned a generator)"):
+    with pytest.raises(InvalidRequestError, match=r"the handler has (a `yield`|returned a generator|returned a `map`)"):
         await asyncio.wait_for(consumer.process(handler, on_failure=Skip()), 20)
     assert (consumer.statistics().processed, consumer.statistics().skipped, consumer.position(P0)) == (0, 0, 0)
 
@@ -321,7 +334,7 @@ async def test_a_coroutine_that_a_handler_returns_is_awaited_and_other_results_a
 
     async def work():
         consumer.stop()
-        return (byte for byte in b"result")
+        return iter(b"result")
 
     async def handle(record):
         return work()
@@ -329,29 +342,53 @@ async def test_a_coroutine_that_a_handler_returns_is_awaited_and_other_results_a
     assert (await asyncio.wait_for(consumer.process(handle), 20)).processed == 1
 
 
-@pytest.mark.parametrize("kind", ["lambda", "as_completed", "plain", "coroutine", "deduplicated"])
-async def test_a_handler_that_has_done_its_work_may_return_a_generator(cluster, consumer, tmp_path, caplog, kind):
+async def test_a_coroutine_of_a_library_is_awaited_too(cluster, consumer):
+    fill(cluster, [b"a"])
+    sent = []
+
+    class Request(Coroutine):
+        """Like what `session.post` of aiohttp returns."""
+
+        send = throw = None
+
+        def __await__(self):
+            sent.append("request")
+            yield from ()
+
+    async def handle(record):
+        consumer.stop()
+        return Request()
+
+    await asyncio.wait_for(consumer.process(handle), 20)
+    assert sent == ["request"]
+
+
+@pytest.mark.parametrize("kind", ["map", "as_completed", "deduplicated", "started", "started async"])
+async def test_a_handler_whose_work_has_begun_may_return_a_generator(cluster, consumer, tmp_path, caplog, kind):
     fill(cluster, [b"a", b"b", b"c"])
     sent = []
     callables._warn_once.cache_clear()
 
-    def plain(record):
+    def started(record):
+        next(steps := generator())
         sent.append(record.offset)
-        return generator()
+        return steps
 
-    async def handle(record):
-        return plain(record)
+    async def started_async(record):
+        await anext(steps := async_generator())
+        sent.append(record.offset)
+        return steps
 
     with ThreadPoolExecutor(1) as pool, Deduplicator(tmp_path / "done.db") as marks:
-        handlers = {"lambda": lambda record: pool.map(sent.append, [record.offset]), "plain": plain}
+        handlers = {"map": lambda record: pool.map(sent.append, [record.offset])}
         handlers["as_completed"] = lambda record: as_completed([pool.submit(sent.append, record.offset)])
-        handlers |= {"coroutine": handle, "deduplicated": marks.wrap(plain)}
+        handlers |= {"deduplicated": marks.wrap(handlers["map"]), "started": started, "started async": started_async}
         running = asyncio.create_task(consumer.process(handlers[kind]))
         await until(lambda: running.done() or consumer.statistics().processed == 3)
         consumer.stop()
         await running
     assert sorted(sent) == [0, 1, 2]
-    assert caplog.text.count("the handler has returned a generator of") == 1
+    assert caplog.text.count("the handler has returned a generator of") == (not kind.startswith("started"))
 
 
 @pytest.mark.parametrize("handler", [generator, *HIDDEN])
@@ -382,10 +419,11 @@ async def test_a_listener_that_would_never_run_is_refused():
             await member.subscribe("orders", listener=listener)
 
 
-async def test_a_callback_that_hides_its_coroutine_is_logged(cluster, consumer, caplog):
+@pytest.mark.parametrize(("callback", "kind"), [(lambda _: coroutine(), "coroutine"), (delegating, "generator")])
+async def test_a_callback_that_hides_its_work_is_logged(cluster, consumer, caplog, callback, kind):
     fill(cluster, [b"a"])
-    await consumer.process(lambda _: consumer.stop() or 1 / 0, on_failure=Skip(lambda _: coroutine()))
-    assert "on_skip has returned a coroutine" in caplog.text
+    await consumer.process(lambda _: consumer.stop() or 1 / 0, on_failure=Skip(callback))
+    assert f"NeverRunError: INVALID_ARGUMENT: on_skip has returned a {kind}" in caplog.text
 
 
 # ---- odd exceptions
