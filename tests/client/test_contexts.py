@@ -110,19 +110,18 @@ async def test_a_record_that_a_producer_loses_is_an_error(cluster: Cluster, capl
 
 
 @pytest.mark.parametrize(
-    ("policy", "in_queue", "in_group"),
+    ("policy", "span_ms"),
     [
-        (Retry(max_backoff_ms=3_600_000), 1500, 1500),
-        (Retry(max_backoff_ms=10_000), 1500, None),
-        (Retry(max_backoff_ms=200), None, None),
-        (Retry(attempts=20, max_backoff_ms=3_600_000), None, None),
-        (Retry(attempts=1, max_backoff_ms=3_600_000), None, None),
-        (Retry(backoff_ms=100, max_backoff_ms=3_600_000), None, None),
-        (Retry(), None, None),
+        (Retry(max_backoff_ms=3_600_000), 1500),
+        (Retry(max_backoff_ms=10_000), None),
+        (Retry(attempts=20, max_backoff_ms=3_600_000), None),
+        (Retry(attempts=1, max_backoff_ms=3_600_000), None),
+        (Retry(backoff_ms=100, max_backoff_ms=3_600_000), None),
+        (Retry(), None),
     ],
 )
-def test_a_span_is_unintended_if_only_a_limit_that_is_never_reached_was_given(policy, in_queue, in_group) -> None:
-    assert [unintended_span_ms(policy, in_queue=one) for one in (True, False)] == [in_queue, in_group]
+def test_a_span_is_unintended_if_only_a_limit_that_is_never_reached_was_given(policy, span_ms) -> None:
+    assert unintended_span_ms(policy) == span_ms
 
 
 async def test_process_warns_of_an_unintended_span(cluster: Cluster, caplog) -> None:

@@ -107,8 +107,7 @@ class Retry:
     a record that cannot be parsed.
 
     A queue's job is put back for the wait, and any worker may get it. Each of its deliveries counts as an attempt.
-    If neither `backoff_ms` nor `max_backoff_ms` is given, a job waits 20 s at first and 10 minutes at most.
-    With only `max_backoff_ms` it waits 0.1 s at first, and process() warns if all attempts then end within seconds.
+    Without `backoff_ms`, a job waits 20 s at first, and at most `max_backoff_ms` or else 10 minutes.
     """
 
     attempts: int = 5
@@ -157,19 +156,20 @@ def delay_after(policy: Policy, attempts: int, chance: float) -> int:
 def for_queue(policy: Policy | None) -> Policy:
     """Return a policy with the defaults of queues. Without a policy, a job is retried while the queue delivers it."""
     policy = policy or Retry(MAX_ATTEMPTS)
-    if isinstance(policy, Retry) and {type(policy.backoff_ms), type(policy.max_backoff_ms)} == {_Default}:
-        return replace(policy, backoff_ms=QUEUE_BACKOFF_MS, max_backoff_ms=QUEUE_MAX_BACKOFF_MS)
-    return policy
+    if not isinstance(policy, Retry) or not isinstance(policy.backoff_ms, _Default):
+        return policy
+    most_ms = QUEUE_MAX_BACKOFF_MS if isinstance(policy.max_backoff_ms, _Default) else policy.max_backoff_ms
+    return replace(policy, backoff_ms=min(QUEUE_BACKOFF_MS, most_ms), max_backoff_ms=most_ms)
 
 
-def unintended_span_ms(policy: Policy | None, *, in_queue: bool) -> int | None:
-    """Return the longest sum of a policy's waits, if it is only seconds although the program has asked for more.
+def unintended_span_ms(policy: Policy | None) -> int | None:
+    """Return the longest sum of a group's waits, if it is only seconds although the program has asked for more.
 
     That happens if it gives only `max_backoff_ms`, which the waits never reach.
     """
     if not isinstance(policy, Retry) or not isinstance(policy.backoff_ms, _Default):
         return None
-    if isinstance(policy.max_backoff_ms, _Default) or not (in_queue or policy.max_backoff_ms > Retry().max_backoff_ms):
+    if policy.max_backoff_ms <= Retry().max_backoff_ms:
         return None
     span_ms = sum(delay_after(policy, failed, 1.0) for failed in range(1, min(policy.attempts, 30)))
     return span_ms if 0 < span_ms < min(SHORT_SPAN_MS, policy.max_backoff_ms) else None

@@ -213,7 +213,7 @@ def _check_arguments(handler: Handler, policy: Policy | None, *, in_queue: bool)
     if not callable(handler):
         raise invalid(f"the handler is a {type(handler).__name__}, which cannot be called")
     check_runs("the handler", handler, is_awaited=True)
-    if (span_ms := unintended_span_ms(policy, in_queue=in_queue)) is not None:
+    if not in_queue and (span_ms := unintended_span_ms(policy)) is not None:
         text = (
             "all attempts of Retry end within %g s: with only max_backoff_ms, the first wait is 0.1 s. Set backoff_ms"
         )

@@ -327,7 +327,9 @@ def failure(attempts: int, stage: str = "handle", error: BaseException | None = 
         (None, 150, 300),
         (Retry(attempts=5, then=DeadLetter("dead")), 150, 300),
         (Retry(backoff_ms=100), 0.75, 1.5),
-        (Retry(max_backoff_ms=30_000), 0.75, 1.5),
+        (Retry(max_backoff_ms=3_600_000), 150, 300),
+        (Retry(max_backoff_ms=30_000), 55, 110),
+        (Retry(max_backoff_ms=1_000), 2, 4),
     ],
 )
 def test_the_retries_of_a_queue_span_minutes_unless_their_waits_are_given(policy, least_s, most_s):
