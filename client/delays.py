@@ -7,11 +7,9 @@ from penstock.client.checks import between, invalid
 from penstock.client.clock import SystemClock
 from penstock.client.errors import WrongTypeError
 from penstock.client.records import Timestamp
+from penstock.protocol.due_times import LAST_MS, SECONDS
 from penstock.protocol.limits import NOT_BEFORE_HEADER
 from penstock.protocol.reasons import Reason
-
-LAST_MS = 253_402_300_799_999
-"""The end of the year 9999."""
 
 
 def not_before(when: timedelta | datetime | Timestamp) -> tuple[str, bytes]:
@@ -29,7 +27,9 @@ def not_before(when: timedelta | datetime | Timestamp) -> tuple[str, bytes]:
         due_ms = ceil(when.timestamp() * 1000)
     elif isinstance(when, Timestamp):
         due_ms = when.ms
+        if SECONDS.start <= due_ms < SECONDS.stop:
+            raise invalid(f"{when} looks like a time in seconds: a Timestamp has milliseconds since 1970")
     else:
         raise WrongTypeError(Reason.INVALID_ARGUMENT, f"{when!r} is no timedelta, datetime or Timestamp")
     between("the time in ms since 1970", due_ms, 0, LAST_MS)
-    return NOT_BEFORE_HEADER, b"%d" % due_ms
+    return NOT_BEFORE_HEADER, b"%d" % (0 if due_ms in SECONDS else due_ms)  # a queue would take that for seconds

@@ -23,7 +23,8 @@ from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import LOG
 from penstock.client.celery.names import priority_of
 from penstock.client.celery.readers import ATTENDING
-from penstock.protocol.limits import MAX_SETTLEMENTS, NOT_BEFORE_HEADER
+from penstock.protocol.due_times import due_ms_of
+from penstock.protocol.limits import MAX_SETTLEMENTS
 
 POLL_S = 0.1
 STALL_S = 30.0
@@ -147,7 +148,7 @@ def _unread_due(cluster: Cluster, described: QueuePartitionDescription, end: int
     if start < end:
         now_ms = time.time_ns() // 1_000_000
         records = _records(cluster, TopicPartition(described.topic, described.partition), start, end)
-        yield from (record.offset for record in records if _due_ms(record) <= now_ms)
+        yield from (record.offset for record in records if due_ms_of(record.headers, record.timestamp_ms) <= now_ms)
 
 
 def _records(cluster: Cluster, partition: TopicPartition, start: int, end: int) -> Iterator[Record[bytes, bytes]]:
@@ -163,13 +164,6 @@ def _records(cluster: Cluster, partition: TopicPartition, start: int, end: int) 
                     raise ConnectionError(f"topic {partition.topic!r} could not be read for {STALL_S:.0f} s")
     finally:
         reader.close()
-
-
-def _due_ms(record: Record[bytes, bytes]) -> int:
-    try:
-        return int(dict(record.headers).get(NOT_BEFORE_HEADER) or 0)
-    except ValueError:
-        return 0
 
 
 def _drop(cluster: Cluster, name: str, jobs: list[tuple[str, int, int]]) -> int:

@@ -26,7 +26,7 @@ COMMON = (
     "backups of several pages",
 )
 RARE = ("trims of the state", "waits for replicas", "retried jobs", "purged or vanished")
-OF_RARE_ACTIONS = ("split parcels", "drop of oversized", "retry of delayed", "open jobs beside gaps")
+OF_RARE_ACTIONS = ("split parcels", "drop of oversized", "retry of delayed", "open jobs beside gaps", "invalid delays")
 
 
 def facts_of(worlds, seeds):

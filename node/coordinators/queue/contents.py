@@ -10,6 +10,7 @@ from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.coordinators.queue.messages import Headers
 from penstock.protocol.batch import NO_TIMESTAMP, InvalidBatchError
 from penstock.protocol.columns import columns_of
+from penstock.protocol.due_times import due_ms_of
 from penstock.protocol.kafka_batch import header_of_kafka, is_kafka
 from penstock.protocol.kafka_records import decode_some, text_headers_of
 from penstock.protocol.limits import MAX_JOB_BYTES, MAX_RECORDS_SIZE, NOT_BEFORE_HEADER
@@ -22,8 +23,8 @@ from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 
 OVERHEAD_BYTES = 100
 """Counted for each record, and for each header: about what it takes in an answer besides its content."""
-_DUE_DIGITS = 18
-"""The digit limit that makes a due time fit into 64 bits."""
+_SHOWN_BYTES = 64
+"""So much of an invalid header is quoted."""
 _TRUSTED_BYTES = 32 * 1024
 """A larger batch is split in pieces even if it claims few records: it may hold millions of empty ones."""
 _INT64 = range(-(2**63), 2**63)
@@ -44,7 +45,7 @@ class JobContent(NamedTuple):
     size: int  # approximate bytes in an answer, with OVERHEAD_BYTES
     append_time_ms: int
     due_ms: int = 0
-    """When the job is due, or 0 if it has no delay."""
+    """When the job is due, 0 if it has no delay, or INVALID_DUE_MS."""
     problem: str = ""
     """Why the record cannot be delivered, if so. It then has no key, value or headers."""
 
@@ -120,7 +121,7 @@ class BatchSplitter:
             size, due_ms = OVERHEAD_BYTES + (len(key) if key else 0) + (len(value) if value else 0), 0
             if headers:
                 size += sum(OVERHEAD_BYTES + len(name) + len(content or b"") for name, content in headers)
-                due_ms = _due_ms(headers)
+                due_ms = due_ms_of(headers, appended_ms)
             time_ms = appended_ms if uses_append_time else base_ms + time_delta
             if time_ms not in _INT64:
                 time_ms = NO_TIMESTAMP
@@ -156,9 +157,8 @@ def _rows_of(piece: bytes) -> list[_Row]:
     ]
 
 
-def _due_ms(headers: Headers) -> int:
-    """Return the due time from the last delay header. A malformed header is ignored."""
-    for name, value in reversed(headers):
-        if name == NOT_BEFORE_HEADER and value is not None and value.isdigit() and len(value) <= _DUE_DIGITS:
-            return int(value)
-    return 0
+def invalid_delay_of(content: JobContent) -> str:
+    """Return the reason for the dead letter of a job that is due at INVALID_DUE_MS."""
+    value = (dict(content.headers).get(NOT_BEFORE_HEADER) or b"")[:_SHOWN_BYTES].decode(errors="replace")
+    text = f"its header {NOT_BEFORE_HEADER} is {value!r}, not a time in whole milliseconds since 1970"
+    return f"{text}. A retry runs the job at once"

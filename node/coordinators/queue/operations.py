@@ -102,6 +102,7 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     if 2 * len(queue.retried) >= MAX_RETIRED:
         text = f"has {len(queue.retried):,} notes of retired dead letters. If a restore has made them, it may have left"
         summary.warnings.append(f"{text} some out, and a retry may then repeat jobs that are done")
+    summary.warnings.extend(_invalid_delays(queue))
     summary.warnings.extend(_blocked_keys(queue) if with_details else ())
     if queue.dead_letter_error is not None:
         summary.dead_letter_error.CopyFrom(to_status(queue.dead_letter_error))
@@ -122,6 +123,17 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     summary.workers, response.knows_workers = len(workers), now_ms >= queue.knows_workers_ms
     response.workers.extend(workers if with_details else ())
     return response
+
+
+def _invalid_delays(queue: Queue) -> list[str]:
+    """Return a warning if jobs wait because their delay is invalid, and no dead-letter topic could take them."""
+    count = queue.context.invalid_delays
+    text = (
+        f"holds back {'1 job' if count == 1 else f'{count:,} jobs'} whose header penstock.not-before is not a time in "
+        "whole milliseconds since 1970. `penstock queue leases --all` lists such jobs as due in the year 9999, and "
+        "`penstock queue job` retries or drops them"
+    )
+    return [text] if count else []
 
 
 def _blocked_keys(queue: Queue) -> list[str]:
@@ -408,6 +420,7 @@ def open_through(job: v1.QueueOffset, read: QueueRead, found: ReadResult, queue:
             entry = Entry(partition, one.offset, one.size, ordering_key, one.append_time_ms)
             entry.due_ms, partition.cursor, partition.cursor_epoch = one.due_ms, one.offset + 1, one.leader_epoch
             partition.add(entry)
+            partition.check_delay(entry, one)
         else:
             if partition.cursor < found.next_offset:  # offsets without records follow
                 partition.cursor, partition.cursor_epoch = found.next_offset, found.last_epoch

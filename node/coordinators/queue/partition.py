@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
-from penstock.node.coordinators.queue.contents import JobContent, key_hash
+from penstock.node.coordinators.queue.contents import JobContent, invalid_delay_of, key_hash
 from penstock.node.coordinators.queue.deadlines import Deadlines
 from penstock.node.coordinators.queue.messages import (
     AGAIN,
@@ -42,6 +42,7 @@ from penstock.node.coordinators.queue.messages import (
     Job,
     Settlement,
 )
+from penstock.protocol.due_times import INVALID_DUE_MS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import UNSETTLED_REASON
 from penstock.protocol.tuples import new
@@ -189,6 +190,8 @@ class QueueContext:
         self.dying = 0
         self.scheduled = 0
         """The number of delayed jobs without a back-off. Only the wall time ends their delays."""
+        self.invalid_delays = 0
+        """How many of those have an invalid header, and wait for an operator (rule 52)."""
         self.ahead_bytes = 0
         self.dirty: dict[QueuePartition, None] = {}
         """The partitions to write in this step."""
@@ -317,6 +320,7 @@ class QueuePartition:
         entry.timer_ms = 0
         self.delayed -= 1
         self.queue.scheduled -= not entry.backoff_ms
+        self.queue.invalid_delays -= entry.due_ms == INVALID_DUE_MS
 
     def hasten(self, entry: Entry) -> None:
         """An operator ends a delay."""
@@ -385,6 +389,7 @@ class QueuePartition:
             elif entry.due_ms > coordinator.trusted_ms:
                 entry.timer_ms = coordinator.delays.add(entry, entry.due_ms)
                 self.queue.scheduled += 1
+                self.queue.invalid_delays += entry.due_ms == INVALID_DUE_MS
             self.delayed += entry.timer_ms > 0
             if entry.timer_ms and coordinator.is_too_early(entry):
                 self._uncache(entry.offset)
@@ -565,6 +570,7 @@ class QueuePartition:
             elif due_ms > coordinator.trusted_ms or (entry.key_hash and not self._may_give(entry)):
                 entry.due_ms = due_ms
                 self._enter(entry)
+                self.check_delay(entry, content)
             else:
                 self._lease(entry, content, delivery)
         self._pass_gap()
@@ -599,6 +605,11 @@ class QueuePartition:
         else:
             self.queue.dropped.append(entry)
             self._drop(entry)
+
+    def check_delay(self, entry: Entry, content: JobContent) -> None:
+        """Give up a new job whose delay is invalid. Without a dead-letter topic it stays delayed instead (rule 52)."""
+        if content.due_ms == INVALID_DUE_MS and self.queue.info.settings.dead_letter_topic:
+            self.give_up(entry, invalid_delay_of(content))
 
     def _pack(self, entry: Entry, most_records: int = PARCEL_RECORDS) -> None:
         parcel, image = self._parcel, self._coordinator.image

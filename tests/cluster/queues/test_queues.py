@@ -150,6 +150,20 @@ async def test_delays(calm_cluster):
         await queue.until(delayed=1, waiting=1, leased=1)
 
 
+async def test_a_job_with_an_invalid_delay_is_a_dead_letter_with_its_cause(calm_cluster):
+    async with raw_queue(calm_cluster) as queue:
+        in_seconds = b"%d" % (time.time() + 3600)
+        await queue.send(b"later", headers=[("penstock.not-before", in_seconds)])
+        await queue.send(b"now", headers=[("penstock.not-before", b"0")])
+        assert values(await queue.take_exactly(1)) == [b"now"]
+        (letter,) = await queue.letters(1)
+        assert letter.value == b"later"
+        assert b"not-before is '%s', not a time" % in_seconds in dict(letter.headers)["penstock.dead-letter.message"]
+        await queue.until(dying=0)
+        await queue.call("RetryJobs")
+        assert values(await queue.take_exactly(1)) == [b"later"]
+
+
 async def test_only_committed_records_are_jobs(calm_cluster):
     async with raw_queue(calm_cluster) as queue, Producer(calm_cluster.bootstrap, transactional_id=queue.name) as own:
         with pytest.raises(KeyError):  # noqa: PT012

@@ -4,6 +4,7 @@ The audit replays the whole history of __queues with code of its own. Each chang
 exists, a worker's word, a letter, a purge. Each answer that a worker gets must be in that history already.
 """
 
+import math
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
@@ -309,7 +310,9 @@ class Audit:
         self._count(account, offset, old, new)
         if new.parcel and (old is None or not old.parcel or old.target != new.target):
             self._owed[str(account), offset, new.target] += 1
-            if (old is None or not old.parcel) and not self._is_given_up(account, offset, old, settings):
+            is_invalid = is_new and offset in account.records.jobs and account.records.jobs[offset].due_ms is None
+            self.facts["invalid delays"] += is_invalid
+            if not (is_invalid or (old and old.parcel) or self._is_given_up(account, offset, old, settings)):
                 self.breach("NoJobLost", f"{account}: {offset} is given up without a cause, after {old}")
 
     def _open(self, account, offset, *, is_new):
@@ -403,7 +406,10 @@ class Audit:
             self.breach("Deliveries", f"{account}: {offset} has delivery {entry.deliveries}")
         behind_s, ahead_s = self._believed_s()
         # One coordinator notes the end of a back-off by its clock, and the next one may judge it by another.
-        due = max(record.due_ms / 1000 - EPOCH_S, account.not_before.pop(offset, 0.0) - behind_s) - ahead_s
+        due_ms = record.due_ms
+        if due_ms is None:  # only a retry gives it
+            due_ms = 0 if account.letters[offset] else math.inf
+        due = max(due_ms / 1000 - EPOCH_S, account.not_before.pop(offset, 0.0) - behind_s) - ahead_s
         self.facts["delays"] += due > 0
         if due > now + ROUNDING_S and (offset, "retry") not in account.changed:
             self.breach("NothingEarly", f"{account}: {offset} is given {due - now:.3f} s early")

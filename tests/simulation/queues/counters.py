@@ -2,6 +2,7 @@
 
 from penstock.node.coordinators.queue.partition import CACHED_BYTES
 from penstock.node.coordinators.queue.reads import ReadKind
+from penstock.protocol.due_times import INVALID_DUE_MS
 from tests.violation import Violation
 
 CHECKED_SHARE = 0.2
@@ -32,6 +33,8 @@ def check_counters(core):
         _agree("Counters", "open_jobs", context.open_jobs, sum(len(one.entries) for one in partitions))
         _agree("Counters", "dying", context.dying, sum(one.dying for one in partitions))
         _agree("Counters", "dying", context.dying, sum(len(parcel.entries) for parcel in context.parcels))
+        invalid = sum(entry.due_ms == INVALID_DUE_MS for one in partitions for entry in one.entries.values())
+        _agree("Counters", "invalid_delays", context.invalid_delays, invalid)
         _agree("Counters", "ahead_bytes", context.ahead_bytes, sum(one.ahead_bytes for one in partitions))
     context, cached = core.context, sum(one.ahead_bytes + _bytes(one._contents.values()) for one in every)
     _agree("Counters", "the node's open_jobs", context.open_jobs, sum(len(one.entries) for one in every))

@@ -52,6 +52,7 @@ RARE = {
     "limit_letters": 0.4,
     "help_job": 3.0,
     "look_past_gap": 1.0,
+    "invalid_delay": 0.3,
 }
 """Likewise, but only from FIRST_RARE_SEED on, since tests and mutants name the seeds below it."""
 FIRST_RARE_SEED = 2_000

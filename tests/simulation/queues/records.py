@@ -6,13 +6,17 @@ from penstock.protocol.limits import NOT_BEFORE_HEADER
 from penstock.protocol.markers import is_commit
 from tests.simulation.cluster.checks import records_of
 
+INVALID_DELAY = b"4000000000"
+"""A time in seconds."""
+
 
 class Record(NamedTuple):
     """A record that is a job."""
 
     key: bytes | None
     value: bytes | None
-    due_ms: int
+    due_ms: int | None
+    """None if its header is invalid."""
 
 
 class Records:
@@ -40,7 +44,8 @@ class Records:
 
     def _show(self, batch):
         for known in records_of(batch):
-            self.jobs[known.offset] = Record(known.key, known.value, int(dict(known.headers).get(NOT_BEFORE_HEADER, 0)))
+            delay = dict(known.headers).get(NOT_BEFORE_HEADER, 0)
+            self.jobs[known.offset] = Record(known.key, known.value, None if delay == INVALID_DELAY else int(delay))
 
     def cut(self, end):
         """An unclean election has taken the records from this offset on."""

@@ -8,6 +8,7 @@ from unittest import mock
 
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.queue import administration, core, messages, queue
+from penstock.protocol.due_times import INVALID_DUE_MS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import NOT_BEFORE_HEADER
 from penstock.protocol.reasons import Reason
@@ -25,6 +26,7 @@ from tests.simulation.queues.gaps import check_gap
 from tests.simulation.queues.logs import DataLog, StateLog
 from tests.simulation.queues.nodes import Node, result_of
 from tests.simulation.queues.plan import SECONDS, options_of
+from tests.simulation.queues.records import INVALID_DELAY
 from tests.simulation.queues.workers import Habits, Worker
 from tests.violation import Violation
 
@@ -193,7 +195,17 @@ class World:
             self._make_topic(LETTERS, 1)
 
     def _finish(self):
-        await_finish(self.audit, lambda _: self.topics, self._run_for)
+        await_finish(self.audit, lambda _: self.topics, self._run_with_operator)
+
+    def _run_with_operator(self, seconds):
+        self.loop.run(self._retry_invalid_delays)
+        self._run_for(seconds)
+
+    def _retry_invalid_delays(self):
+        for info in self.audit.image.queues.values():
+            for account in self.audit.accounts_of(info.queue_id, self.audit.image):
+                for offset in [offset for offset, entry in account.entries.items() if entry.due_ms == INVALID_DUE_MS]:
+                    self._change(info, account, offset, "retry", "")
 
     # ---- calls
 
@@ -306,6 +318,13 @@ class World:
         if rng.random() < 0.1:
             record.headers.add(key=NOT_BEFORE_HEADER, value=b"%d" % (self.wall_ms + rng.randrange(-500, 2_500)))
         return record
+
+    def _invalid_delay(self, rng):
+        record = self._record(rng)
+        record.headers.add(key=NOT_BEFORE_HEADER, value=INVALID_DELAY)
+        self.logs[self._any_place(rng)].append(
+            [record], is_transactional=False, compression=record_pb2.COMPRESSION_NONE, as_kafka=rng.random() < 0.4
+        )
 
     def _transaction(self, rng):
         self._produce(rng, is_transactional=True)

@@ -161,12 +161,14 @@ def test_a_start_matters_only_in_topics_that_are_new_to_the_queue():
 def test_the_header_of_a_delay():
     assert not_before(Timestamp(5)) == ("penstock.not-before", b"5")
     assert not_before(datetime(2030, 1, 1, 0, 0, 0, 500, UTC))[1] == b"1893456000001"
+    assert not_before(datetime(1971, 1, 1, tzinfo=UTC))[1] == b"0"
     earliest_ms = int(datetime.now(UTC).timestamp() * 1000) + 60_000
     assert earliest_ms - 1 <= int(not_before(timedelta(minutes=1))[1]) < earliest_ms + 60_000
     for wrong, why in (
         (datetime.fromisoformat("2030-01-01"), "no time zone"),
         (60, "no timedelta"),
         (Timestamp(-1), "not between"),
+        (Timestamp(1_893_456_000), "looks like a time in seconds"),
     ):
         with pytest.raises(InvalidRequestError, match=why):
             not_before(wrong)

@@ -13,6 +13,7 @@ from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.coordinators.queue.reads import QueueRead, ReadKind
 from penstock.protocol.batch import NO_TIMESTAMP, NOT_STAMPED, BatchHeader, seal
 from penstock.protocol.compression import compress
+from penstock.protocol.due_times import INVALID_DUE_MS
 from penstock.protocol.kafka_batch import seal_kafka
 from penstock.protocol.kafka_records import KafkaRecords, encode_kafka_headers, encode_records
 from penstock.protocol.limits import NOT_BEFORE_HEADER
@@ -173,10 +174,10 @@ async def test_any_damage_leaves_ascending_offsets_within_the_batch(form):
 @FORMS
 @pytest.mark.parametrize(
     ("values", "due_ms"),
-    [([b"17"], 17), ([b"1", b"2"], 2), ([b"1", b"soon"], 1), ([b"-1"], 0), ([b""], 0), ([None], 0), ([b"9" * 19], 0)],
+    [([b"17"], 17), ([b"soon", b"2"], 2), ([b"1", b"soon"], INVALID_DUE_MS), ([b""], INVALID_DUE_MS), ([None], 0)],
     ids=str,
 )
-async def test_the_last_sound_delay_counts(form, values, due_ms):
+async def test_the_last_delay_counts(form, values, due_ms):
     record = Record(headers=[{"key": NOT_BEFORE_HEADER, "value": value} for value in values])
     assert (await read(sealed(encoded([record], form), 1, form), 1)).contents[0].due_ms == due_ms
 
