@@ -2,12 +2,15 @@
 
 import contextlib
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from io import BytesIO
-from typing import Any, Literal
+from typing import Any, Literal, TypeAlias
 
 from penstock.client.errors import InvalidSchemaError
-from penstock.client.schemas.avro_limits import checked_end, needs_check
+from penstock.client.schemas.avro_limits import RECORDS, checked_end, defined, marked, needs_check
+from penstock.client.schemas.avro_resolution import resolved
+from penstock.client.schemas.avro_writing import preparer
 from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, check_depth, library
 from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas import avro_types as types
@@ -18,7 +21,8 @@ from penstock.protocol.schemas.avro_parsing import AvroSchemaParser, FieldDefaul
 # A "form" is a schema or a part of one, in the shape that `fastavro.parse_schema` returns. `used` are the schemas that
 # the root schema refers to.
 
-_RECORDS = ("record", "error")
+_Purpose: TypeAlias = Literal["writing", "reading", "classes"]
+"""What a schema's defaults are for. For reading into "classes", a record that is one of several types has its name."""
 _INSIDE = {"array": "items", "map": "values"}
 _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
 _UNCHANGED = {"type": "enum", "name": "(default)", "symbols": []}
@@ -31,7 +35,7 @@ _ALL_DIGITS = {"precision": 425_000_000}
 that Python has on all platforms."""
 
 
-def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None = None) -> Any:
+def parse(schema: SchemaText, defaults_for: _Purpose | None = None) -> Any:
     """Parse a schema for fastavro. A schema that data was written with needs no defaults. Raises InvalidSchemaError.
 
     Unless it is for writing, decimals are read with all their digits, and have their precision in DECLARED_PRECISION.
@@ -42,12 +46,12 @@ def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None
     return form.marked(form.root)
 
 
-def _form_of(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None) -> "_FastavroForm":
+def _form_of(schema: SchemaText, defaults_for: _Purpose | None) -> "_FastavroForm":
     try:
         *used, root = [json.loads(text) for text in dict.fromkeys(_texts(schema))]
         if defaults_for and not used:  # only the registry's schemas have references
             _check(root)
-        form = _FastavroForm(used, root, is_reader=defaults_for == "reading")
+        form = _FastavroForm(used, root, defaults_for)
         if defaults_for:
             form.convert_defaults()
     except (*_WRONG_SHAPE, RecursionError) as error:
@@ -58,7 +62,7 @@ def _form_of(schema: SchemaText, defaults_for: Literal["writing", "reading"] | N
 def parse_with_marks(schema: SchemaText) -> tuple[Any, dict[str, Any]]:
     """Return the form of a schema from the registry, and the marks with which fastavro takes a part of it."""
     *used, root = [json.loads(text) for text in dict.fromkeys(_texts(schema))]
-    form = _FastavroForm(used, root, is_reader=False)
+    form = _FastavroForm(used, root, None)
     return form.root, form.marked({})
 
 
@@ -88,8 +92,9 @@ def _check(schema: Any) -> None:
 class _FastavroForm:
     """A schema as `fastavro.parse_schema` returns it: names are full, and all attributes stay."""
 
-    def __init__(self, used: list[Any], root: Any, *, is_reader: bool) -> None:
-        self._is_reader = is_reader
+    def __init__(self, used: list[Any], root: Any, defaults_for: _Purpose | None) -> None:
+        self._is_reader = defaults_for in ("reading", "classes")
+        self._names_records = defaults_for == "classes"
         self._named: dict[str, Any] = {}
         self._primitives: list[dict[str, Any]] = []
         """The forms of primitive types that have attributes."""
@@ -103,9 +108,7 @@ class _FastavroForm:
 
     def marked(self, form: Any) -> Any:
         """Return a whole schema with the marks that keep fastavro from parsing it again."""
-        if isinstance(form, list):
-            return [self.marked(branch) for branch in form]
-        return {**form, "__fastavro_parsed": True, "__named_schemas": self._named} if isinstance(form, dict) else form
+        return marked(form, self._named)
 
     def _of(self, schema: Any, namespace: str) -> Any:
         """Return the form of a schema. A named type is written out at its first use, and is only a name later."""
@@ -117,7 +120,7 @@ class _FastavroForm:
                 return schema
             self._primitives.append(dict(_without_invalid_decimal(schema)))
             return self._primitives[-1]
-        if isinstance(schema, str) or kind not in (*_RECORDS, *_INSIDE, "enum", "fixed"):
+        if isinstance(schema, str) or kind not in (*RECORDS, *_INSIDE, "enum", "fixed"):
             return self._of(*(self._written.get(_full_name(kind, namespace)) or self._written[kind]))
         if kind in _INSIDE:
             return {**schema, _INSIDE[kind]: self._of(schema[_INSIDE[kind]], namespace)}
@@ -126,7 +129,7 @@ class _FastavroForm:
             return name
         self._written[name] = schema, namespace
         form = self._named[name] = {**_without_invalid_decimal(schema), "name": name, "namespace": None}
-        if kind in _RECORDS:
+        if kind in RECORDS:
             inner = name.rpartition(".")[0]
             form["fields"] = [{**one, "type": self._of(one["type"], inner)} for one in schema.get("fields", ())]
         return form
@@ -139,7 +142,7 @@ class _FastavroForm:
     def convert_defaults(self) -> None:
         """Convert the defaults to Python values, such as a number to a datetime. An invalid default stays as it is."""
         values = []
-        for field in [one for form in self._named.values() if form["type"] in _RECORDS for one in form["fields"]]:
+        for field in [one for form in self._named.values() if form["type"] in RECORDS for one in form["fields"]]:
             with contextlib.suppress(*_WRONG_SHAPE, RecursionError):
                 values.append((field, self._value(field["type"], field["default"], must_fit=False)))
         for field, value in values:  # only now, since a record's default may need those of its fields as written
@@ -149,9 +152,9 @@ class _FastavroForm:
         """Convert a default from JSON. With `must_fit`, one of another type raises, so a union can try each branch."""
         if isinstance(form, list):
             return self._value_in_union(form, value, must_fit)
-        form = self._named.get(form, {"type": form}) if isinstance(form, str) else form
+        form = defined(form, self._named)
         kind = form["type"]
-        if kind in _RECORDS:
+        if kind in RECORDS:
             given = {one["name"]: one["default"] for one in form["fields"] if "default" in one} | value
             return {one["name"]: self._value(one["type"], given[one["name"]], must_fit) for one in form["fields"]}
         if kind == "map":
@@ -172,11 +175,20 @@ class _FastavroForm:
         for branch in union:
             with contextlib.suppress(*_WRONG_SHAPE):
                 converted = self._value(branch, value, must_fit=True)
-                if self._is_reader and branch is not union[0] and union[0] is not _UNCHANGED:
+                name = self._name_in(union, branch)
+                if self._is_reader and (name or branch is not union[0]) and union[0] is not _UNCHANGED:
                     union.insert(0, _UNCHANGED)
+                if name:
+                    return name, converted
                 # For writing, a text default is a string, even if the union has bytes first.
                 return value if has_string and isinstance(converted, bytes) and not self._is_reader else converted
         return self._value(union[0], value, must_fit)
+
+    def _name_in(self, union: list[Any], branch: Any) -> str | None:
+        """Return the name with which a default of this branch comes, as the records of `avro_resolution` do."""
+        form = defined(branch, self._named)
+        is_choice = sum(one != "null" and one is not _UNCHANGED for one in union) > 1
+        return form["name"] if self._names_records and is_choice and form["type"] in RECORDS else None
 
 
 def _full_name(name: str, namespace: str | None) -> str:
@@ -198,9 +210,6 @@ def _is_decimal(form: dict[str, Any]) -> bool:
 
 # ---- The codec.
 
-SHOWN = 80
-"""How many characters of an invalid value an error shows."""
-
 
 class AvroCodec:
     """The codec for Avro. Without a mapping, values are as fastavro has them: records are dictionaries."""
@@ -210,13 +219,17 @@ class AvroCodec:
         schema: SchemaText,
         dump: Callable[[Any], Any] | None = None,
         load: Callable[[Any], Any] | None = None,
+        literals: Collection[str] = (),
     ) -> None:
-        """`dump` converts objects to fastavro's values, and `load` does the opposite. Raises InvalidSchemaError."""
-        self._avro = library("fastavro", "Avro")
-        self._validate = library("fastavro.validation", "Avro").validate
+        """`dump` converts objects to fastavro's values, and `load` does the opposite. Raises InvalidSchemaError.
+
+        `literals` are the names of the enums that stand for a `Literal`.
+        """
+        self._write = library("fastavro", "Avro").schemaless_writer
         self.schema = schema
-        self._dump, self._load = dump, load
-        self._parsed, self._reader = parse(schema, "writing"), parse(schema, "reading")
+        self._dump, self._load, self._literals = dump, load, literals
+        self._parsed, self._reader = parse(schema, "writing"), parse(schema, "reading" if load is None else "classes")
+        self._prepare = preparer(self._parsed)
         self._needs_check = needs_check(self._parsed)  # whether a value could exceed a limit of avro_limits
 
     def encode(self, value: Any) -> bytes:
@@ -227,43 +240,59 @@ class AvroCodec:
             datum = value if self._dump is None else self._dump(value)
             if self._needs_check:
                 check_depth(datum)
-            self._validate(datum, self._parsed, raise_errors=True)  # the writer turns 12.7 into the integer 12
             out = BytesIO()
-            self._avro.schemaless_writer(out, self._parsed, datum, strict_allow_default=True)
+            self._write(out, self._parsed, self._prepare(datum))
         except Exception as error:
-            raise EncodingError(Reason.INVALID_ARGUMENT, f"it does not fit the schema: {_explained(error)}") from error
+            cause = str(error) or type(error).__name__
+            raise EncodingError(Reason.INVALID_ARGUMENT, f"it does not fit the schema: {cause}") from error
         return out.getvalue()
 
     def decoder(self, written: SchemaText) -> Decode:
         """See SchemaCodec."""
         if written.format != "avro":
             raise ValueError(f"it was written with {written.format.upper()}, and the consumer's schema is AVRO")
-        writer = parse(written)
-        # Equal schemas skip schema resolution, which would turn each long of a union ["double", "long"] into a double.
-        is_same = written == self.schema or writer == parse(self.schema)
-        return decoder(writer, None if is_same else self._reader, self._load)
+        original = parse(written)
+        writer, reader = resolved(original, self._reader, of_classes=self._load is not None, literals=self._literals)
+        is_same = written == self.schema or original == parse(self.schema)  # fastavro then has nothing to resolve
+        return _decoder(original, writer, None if is_same else reader, self._load)
 
 
 def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None, *, is_whole: bool = False) -> Decode:
     """Return a function that reads data of the writer's schema. Without a `reader`, it is read as written.
 
-    With `is_whole`, it refuses data that goes on after the value.
+    `load` gets the records of a union with several of them as pairs with their names. With `is_whole`, the function
+    refuses data that goes on after the value.
     """
+    return _decoder(writer, writer, reader, load, with_names=load is not None, is_whole=is_whole)
+
+
+def _decoder(
+    original: Any,
+    writer: Any,
+    reader: Any,
+    load: Callable[[Any], Any] | None,
+    *,
+    with_names: bool = False,
+    is_whole: bool = False,
+) -> Decode:
+    """`original` is the schema of the data, and `writer` the form of it that fastavro gets."""
     read = library("fastavro", "Avro").schemaless_reader
-    is_checked = needs_check(writer)
+    if with_names:
+        read = partial(read, return_record_name=True, return_record_name_override=True)
+    is_checked = needs_check(original)
+    is_bare = writer == "bytes" and reader in (None, "bytes")
 
     def decode(data: bytes) -> Any:
-        if writer == "bytes" and reader in (None, "bytes"):
+        if is_bare:
             return data[HEAD_BYTES:]
         if is_checked:
-            checked_end(writer, data, HEAD_BYTES)
+            checked_end(original, data, HEAD_BYTES)
         stream = BytesIO(data)
         stream.seek(HEAD_BYTES)
         try:
-            if load is None:
-                value = read(stream, writer, reader)
-            else:  # records in a union with several of them come with their names
-                value = load(read(stream, writer, reader, return_record_name=True, return_record_name_override=True))
+            value = read(stream, writer, reader)
+            if load is not None:
+                value = load(value)
         except RecursionError as error:  # From 1.15 on, fastavro's own limit may be reached at 68 levels.
             raise ValueError(f"it is nested too deeply: {error}") from None
         if is_whole and (left := len(data) - stream.tell()):
@@ -271,22 +300,3 @@ def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None, *, is_w
         return value
 
     return decode
-
-
-def _explained(error: Exception) -> str:
-    """Reword a validation error so that it names the fields."""
-    problems = getattr(error, "errors", None) or ()
-    texts = (
-        f"{one.field or 'the value'} is {_cut(repr(one.datum))}, not {_cut(_name(one.schema))}" for one in problems
-    )
-    return "; ".join(texts) or str(error) or type(error).__name__
-
-
-def _name(schema: Any) -> str:
-    if isinstance(schema, dict):
-        return str(schema.get("logicalType") or schema.get("name") or schema.get("type"))
-    return " or ".join(map(_name, schema)) if isinstance(schema, list) else str(schema)
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= SHOWN else f"{text[:SHOWN]}…"

@@ -12,13 +12,26 @@ from penstock.client.schemas.codec import MAX_VALUE_DEPTH, NotFramedError, TooDe
 MAX_EMPTY_ITEMS = 10_000
 """The most items that take no bytes, in all arrays of a value together."""
 _SIZES = {"null": 0, "boolean": 1, "float": 4, "double": 8}
+RECORDS = ("record", "error")
 _NESTED = ("record", "error", "array", "map")
 
 
 def named_types(parsed: Any) -> Mapping[str, Any]:
     """Return the named types of a schema that `avro.parse` has returned."""
-    marked = [one for one in _branches(parsed) if isinstance(one, dict)]
-    return marked[0]["__named_schemas"] if marked else {}
+    forms = [one for one in _branches(parsed) if isinstance(one, dict)]
+    return forms[0]["__named_schemas"] if forms else {}
+
+
+def marked(form: Any, named: Mapping[str, Any]) -> Any:
+    """Return a whole schema with its named types, and with the mark that keeps fastavro from parsing it again."""
+    if isinstance(form, list):
+        return [marked(branch, named) for branch in form]
+    return {**form, "__fastavro_parsed": True, "__named_schemas": named} if isinstance(form, dict) else form
+
+
+def defined(form: Any, named: Mapping[str, Any]) -> Any:
+    """Return a type that is no union as a dictionary, also if it is given by its name."""
+    return named.get(form, {"type": form}) if isinstance(form, str) else form
 
 
 def needs_check(parsed: Any) -> bool:
@@ -26,7 +39,7 @@ def needs_check(parsed: Any) -> bool:
     named, level = named_types(parsed), [parsed]
     items: list[Any] = []
     for _ in range(MAX_VALUE_DEPTH + 1):
-        forms = (_defined(one, named) for form in level for one in _branches(form))
+        forms = (defined(one, named) for form in level for one in _branches(form))
         nested = {id(form): form for form in forms if form["type"] in _NESTED}.values()
         if not nested:
             return any(_takes_no_bytes(one, named) for one in items)
@@ -58,7 +71,7 @@ class _Walk:
             if not 0 <= (index := self._number()) < len(form):
                 raise ValueError(f"a union of its schema has no branch {index}")
             form = form[index]
-        form = _defined(form, self._named)
+        form = defined(form, self._named)
         kind = form["type"]
         if kind in ("int", "long", "enum"):
             self._number()
@@ -100,10 +113,6 @@ def _branches(form: Any) -> list[Any]:
     return [one for branch in form for one in _branches(branch)] if isinstance(form, list) else [form]
 
 
-def _defined(form: Any, named: Mapping[str, Any]) -> Any:
-    return named.get(form, {"type": form}) if isinstance(form, str) else form
-
-
 def _inside(form: Any) -> list[Any]:
     """Return the types in an item of an array, in an entry of a map, or in a record."""
     if form["type"] == "array":
@@ -114,7 +123,7 @@ def _inside(form: Any) -> list[Any]:
 def _takes_no_bytes(form: Any, named: Mapping[str, Any]) -> bool:
     if isinstance(form, list):
         return False
-    form = _defined(form, named)
-    if form["type"] in ("record", "error"):
+    form = defined(form, named)
+    if form["type"] in RECORDS:
         return all(_takes_no_bytes(one, named) for one in _inside(form))
     return bool(form["type"] == "null" or (form["type"] == "fixed" and form["size"] == 0))

@@ -17,6 +17,7 @@ import typing
 from collections.abc import (
     Callable,
     Collection,
+    Iterable,
     Iterator,
     Mapping,
     MutableMapping,
@@ -29,8 +30,14 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from math import isfinite
-from typing import Any, Literal, NamedTuple, TypeAlias
+from numbers import Integral
+from typing import Any, Literal, NamedTuple
 from uuid import UUID
+
+from google.protobuf.message import Message
+
+from penstock.client.schemas.exact_values import Convert, MismatchError, check_class, check_derived, derived_fields
+from penstock.client.schemas.exact_values import shown as shown
 
 # ---- The fields of dataclasses and pydantic models: names, types and defaults.
 
@@ -111,16 +118,11 @@ def _default(default: Any, factory: Any, missing: Any) -> Any:
 
 # ---- Turns values of Python types into those of fastavro, and back.
 
-Convert: TypeAlias = Callable[[Any], Any]
-SHOWN = 60
-"""How many characters of an invalid value an error shows."""
 _DEFAULTS = {"null": type(None), "boolean": bool, "long": int, "double": float, "string": str, "bytes": bytes}
 """The classes of default values, which choose the type in a union."""
+_READ_AS: dict[str, type] = {**_DEFAULTS, "int": int, "array": list, "map": dict}
+"""The classes that fastavro returns for the types that are no records."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-class MismatchError(TypeError):
-    """A value is not of the type that its field has. The message names the field."""
 
 
 class AvroTypeMapping(NamedTuple):
@@ -133,6 +135,8 @@ class AvroTypeMapping(NamedTuple):
     """Converts a value to fastavro's form. None if no conversion is needed."""
     load: Convert | None = None
     """Converts fastavro's form to a value."""
+    literals: frozenset[str] = frozenset()
+    """In the mapping of a whole schema, the names of the enums that stand for a `Literal`."""
 
 
 class AvroRecordConverter:
@@ -143,6 +147,8 @@ class AvroRecordConverter:
         self._parts: list[tuple[str, str, Convert | None]] = []
         self._loads: list[tuple[str, str, Convert | None]] = []
         self._make = maker_of(model)
+        self._derived = derived_fields(model)
+        self._is_pydantic = hasattr(model, "__pydantic_fields__")
 
     def add(self, name: str, attribute: str, part: AvroTypeMapping) -> None:
         """Add a field."""
@@ -151,8 +157,13 @@ class AvroRecordConverter:
 
     def dump(self, value: Any) -> dict[str, Any]:
         """Return the fields of an object. Raises MismatchError."""
-        if not isinstance(value, self._model):
-            raise MismatchError(f"{shown(value)} is no {self._model.__name__}")
+        if type(value) is not self._model:
+            check_class(self._model, value)
+        if self._is_pydantic and (extra := getattr(value, "__pydantic_extra__", None)):
+            raise MismatchError(
+                f"{self._model.__name__} has extra fields, which Avro would lose: {', '.join(extra)}. "
+                'Declare them, or use format="json"'
+            )
         out = {}
         for name, attribute, dump in self._parts:
             part = getattr(value, attribute)
@@ -162,6 +173,8 @@ class AvroRecordConverter:
                 except MismatchError as error:
                     raise MismatchError(f"{name}: {error}") from None
             out[name] = part
+        if self._derived:
+            check_derived(self._derived, value, lambda: self.load(out))
         return out
 
     def load(self, values: dict[str, Any]) -> Any:
@@ -174,67 +187,45 @@ class AvroRecordConverter:
 class AvroUnionConverter:
     """A converter of the values of a union. fastavro has pairs of name and dictionary for records in unions."""
 
-    def __init__(self, branches: Sequence[AvroTypeMapping], records: Mapping[str, AvroTypeMapping]) -> None:
-        """`records` has the branches that are records, by their full names."""
-        self._branches = branches
-        self._records = records
-        self._names = {id(branch): name for name, branch in records.items()}
-        self._others = [branch for branch in branches if id(branch) not in self._names]
+    def __init__(self, branches: Sequence[AvroTypeMapping], written: Sequence[str]) -> None:
+        """`written` has each branch's type in Avro, or for a record its full name."""
+        self._branches = [
+            (one, None if kind in _READ_AS else kind) for one, kind in zip(branches, written, strict=True)
+        ]
+        self._by_class = {branch[0].kinds[0]: branch for branch in reversed(self._branches)}
+        self._loads: dict[str | type, Convert | None] = {}
+        """By a record's name, or by the class that fastavro returns."""
+        for one, kind in zip(branches, written, strict=True):
+            is_logical = isinstance(one.schema, dict) and "logicalType" in one.schema
+            self._loads[one.kinds[0] if is_logical else _READ_AS.get(kind, kind)] = one.load
 
     def dump(self, value: Any) -> Any:
         """Return fastavro's value. Raises MismatchError."""
-        exact = (branch for branch in self._branches if type(value) in branch.kinds)
-        near = (branch for branch in self._branches if isinstance(value, branch.kinds))
-        branch = next(exact, None) or next(near, None)
+        branch, name = self._by_class.get(type(value)) or self._nearest(value)
+        dumped = value if branch.dump is None else branch.dump(value)
+        return dumped if name is None else (name, dumped)
+
+    def _nearest(self, value: Any) -> tuple[AvroTypeMapping, str | None]:
+        """Return the branch of the nearest base class. A dictionary is a collection too, but is meant as a map."""
+        bases = (self._by_class.get(base) for base in (*type(value).__mro__, Mapping) if isinstance(value, base))
+        others = (branch for branch in self._branches if isinstance(value, branch[0].kinds))
+        branch = next(filter(None, bases), None) or next(others, None)
         if branch is None:
             raise MismatchError(f"{shown(value)} has none of the types that are allowed here")
-        dumped = value if branch.dump is None else branch.dump(value)
-        name = self._names.get(id(branch))
-        return dumped if name is None else (name, dumped)
+        return branch
 
     def load(self, value: Any) -> Any:
         """Return the value."""
-        branch = self._branch(value)
-        if type(value) is tuple:
-            value = value[1]
-        return value if branch.load is None else branch.load(value)
-
-    def _branch(self, value: Any) -> AvroTypeMapping:
-        if type(value) is tuple:
-            return self._records[value[0]]
-        if isinstance(value, dict) and self._records:  # it was written where the type was not a union yet
-            return max(self._records.values(), key=lambda one: _common(one.schema, value))
-        return next(branch for branch in self._others if isinstance(value, _read_as(branch)))
-
-
-def _common(schema: Any, values: Mapping[str, Any]) -> int:
-    """Score how well a record's schema fits these values: shared names, minus the difference in their counts."""
-    fields = schema["fields"] if isinstance(schema, dict) else []
-    return sum(field["name"] in values for field in fields) - abs(len(fields) - len(values))
-
-
-def _read_as(branch: AvroTypeMapping) -> tuple[type, ...]:
-    """Return the classes that fastavro returns for a branch."""
-    kind = branch.schema["type"] if isinstance(branch.schema, dict) else branch.schema
-    return {"array": (list,), "map": (dict,), "enum": (str,)}.get(kind, branch.kinds)
-
-
-def of_optional(dump: Convert | None) -> Convert | None:
-    """Wrap `dump` so that None stays None."""
-    return None if dump is None else lambda value: None if value is None else dump(value)
-
-
-def to_optional(load: Convert | None) -> Convert:
-    """Wrap `load` so that None stays None, for what fastavro returns from a union."""
-
-    def convert(value: Any) -> Any:
-        if value is None:
-            return None
-        if type(value) is tuple:  # a record with its name
-            value = value[1]
+        key, value = value if type(value) is tuple else (type(value), value)
+        if key not in self._loads and not any(isinstance(value, one.kinds) for one, _ in self._branches):
+            raise ValueError(f"{shown(value)} has none of the types that the consumer allows here")
+        load = self._loads.get(key)
         return value if load is None else load(value)
 
-    return convert
+
+def of_optional(convert: Convert | None) -> Convert | None:
+    """Wrap a converter so that None stays None."""
+    return None if convert is None else lambda value: None if value is None else convert(value)
 
 
 def each(make: Convert, convert: Convert | None) -> Convert:
@@ -248,16 +239,22 @@ def listed(dump: Convert | None) -> Convert:
     """Make a list of the items of a collection. Text does not count as a collection."""
 
     def convert(items: Any) -> list[Any]:
-        if isinstance(items, (str, bytes, Mapping)):
+        if type(items) is not list and (isinstance(items, (str, bytes, Mapping)) or not isinstance(items, Iterable)):
             raise MismatchError(f"{shown(items)} is no list")
         return list(items) if dump is None else [dump(item) for item in items]
 
     return convert
 
 
-def values(convert: Convert | None) -> Convert | None:
-    """Convert the values of a dictionary."""
-    return None if convert is None else lambda items: {key: convert(value) for key, value in items.items()}
+def values(convert: Convert | None) -> Convert:
+    """Make a dictionary of the converted values. It is a copy, since objects must not share a default."""
+
+    def copy(items: Any) -> dict[Any, Any]:
+        if type(items) is not dict and not isinstance(items, Mapping):
+            raise MismatchError(f"{shown(items)} is no dictionary")
+        return dict(items) if convert is None else {key: convert(value) for key, value in items.items()}
+
+    return copy
 
 
 def lookup(known: Mapping[Any, Any], what: str) -> Convert:
@@ -274,8 +271,31 @@ def lookup(known: Mapping[Any, Any], what: str) -> Convert:
 
 def instant(value: Any) -> Any:
     """Refuse a datetime without a time zone: a reader in another zone would take it for another instant."""
-    if isinstance(value, datetime) and value.tzinfo is None:
+    if not isinstance(value, datetime):
+        raise MismatchError(f"{shown(value)} is no datetime")
+    if value.tzinfo is None:
         raise MismatchError(f"{value!r} has no time zone, so it is no certain time: use datetime.now(timezone.utc)")
+    return value
+
+
+def not_raw(kind: type, raw: type | tuple[type, ...]) -> Convert:
+    """Refuse what fastavro would take for the stored form of a logical type, such as a number for a count of days."""
+
+    def convert(value: Any) -> Any:
+        if type(value) is not kind and isinstance(value, raw):
+            raise MismatchError(f"{shown(value)} is no {kind.__name__}")
+        return value
+
+    return convert
+
+
+def uuid_or_text(value: Any) -> Any:
+    """Refuse a text that readers cannot make a UUID of."""
+    if isinstance(value, str):
+        try:
+            UUID(value)
+        except ValueError:
+            raise MismatchError(f"{shown(value)} is no UUID") from None
     return value
 
 
@@ -340,12 +360,6 @@ def _logical_default(logical: str, schema: Mapping[str, Any], value: Any) -> Any
     raise ValueError(f"{shown(value)} is no {logical}")
 
 
-def shown(value: Any) -> str:
-    """Return the beginning of a value's text."""
-    text = repr(value)
-    return text if len(text) <= SHOWN else f"{text[:SHOWN]}…"
-
-
 # ---- The schemas of Python types.
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -362,6 +376,7 @@ _PLAIN: dict[Any, Any] = {
     date: {"type": "int", "logicalType": "date"},
     time: {"type": "long", "logicalType": "time-micros"},
 }
+_DUMPS: dict[type, Convert] = {UUID: uuid_or_text, date: not_raw(date, Integral), time: not_raw(time, Integral)}
 _OF_PYDANTIC: dict[str, Any] = {
     "EmailStr": str,
     "AwareDatetime": datetime,
@@ -383,7 +398,8 @@ def mapped(kind: Any, namespace: str | None = None) -> AvroTypeMapping:
 
     Raises TypeError for a type that has no schema. The message names the field.
     """
-    return _AvroTypeMapper(namespace).of(kind, "")
+    mapper = _AvroTypeMapper(namespace)
+    return mapper.of(kind, "")._replace(literals=frozenset(mapper.literals))
 
 
 class _AvroTypeMapper:
@@ -395,10 +411,11 @@ class _AvroTypeMapper:
         """The mappings of records and enums by their Python type. Their schema is only the name."""
         self._named: dict[str, Any] = {}
         """The complete schemas of records and enums, by their full names."""
+        self.literals: set[str] = set()
 
     def of(self, kind: Any, path: str) -> AvroTypeMapping:
         """Map a type. `path` says where it is used, such as `Order.items`."""
-        kind, limits = _bare(kind)
+        kind, limits = bare(kind)
         if kind in self._known:
             return self._known[kind]
         if kind is Decimal:
@@ -406,7 +423,7 @@ class _AvroTypeMapper:
         if kind is datetime:
             return AvroTypeMapping({"type": "long", "logicalType": "timestamp-micros"}, (datetime,), instant)
         if kind in _PLAIN:
-            return AvroTypeMapping(_PLAIN[kind], (float, int) if kind is float else (kind,))
+            return AvroTypeMapping(_PLAIN[kind], (float, int) if kind is float else (kind,), _DUMPS.get(kind))
         if is_model(kind):
             return self._record(kind)
         if isinstance(kind, type) and issubclass(kind, enum.Enum):
@@ -423,7 +440,7 @@ class _AvroTypeMapper:
         if origin is Literal:
             return self._literal(parts, path)
         if origin in {typing.Union, types.UnionType}:
-            return self._union([self.of(part, path) for part in parts], path)
+            return self._union([self.of(part, path) for part in members_of(kind)], path)
         if origin in _ARRAYS and (len(parts) == 1 or (origin is tuple and parts[1:] == (...,))):
             item = self.of(parts[0], path)
             load = each(_ARRAYS[origin], item.load)
@@ -434,6 +451,11 @@ class _AvroTypeMapper:
             return AvroTypeMapping(schema, (Mapping,), values(item.dump), values(item.load))
         if origin in _MAPS:
             raise TypeError(f"{_at(path)} has keys of the type {_name(parts[0])}: the keys of Avro's maps are str")
+        if isinstance(kind, type) and issubclass(kind, Message):
+            raise TypeError(
+                f"{_at(path)} has the Protobuf class {_name(kind)}, which cannot be part of another type. "
+                "Give each topic its class, or put the messages into a oneof"
+            )
         raise TypeError(
             f"{_at(path)} has the type {_name(kind)}, which has no schema. "
             "Use a type such as str, list[str], datetime, or a dataclass"
@@ -491,7 +513,9 @@ class _AvroTypeMapper:
     def _literal(self, allowed: tuple[Any, ...], path: str) -> AvroTypeMapping:
         if all(isinstance(value, str) and NAME.fullmatch(value) for value in allowed):
             name = "".join(part[:1].upper() + part[1:] for part in path.split(".")) or "Choice"
-            return self._enum(Literal[allowed], {value: value for value in allowed}, name)
+            mapping = self._enum(Literal[allowed], {value: value for value in allowed}, name)
+            self.literals.add(mapping.schema["name"])
+            return mapping
         kinds = {type(value) for value in allowed}
         if len(kinds) != 1 or not kinds <= _PLAIN.keys():
             raise TypeError(f"{_at(path)} is a Literal of several types: use values of one type")
@@ -508,9 +532,8 @@ class _AvroTypeMapper:
         schema = [one.schema for one in branches]
         kinds = tuple(kind for one in branches for kind in one.kinds)
         if len(branches) == 2 and schema[0] == "null":
-            return AvroTypeMapping(schema, kinds, of_optional(branches[1].dump), to_optional(branches[1].load))
-        records = {name: one for name, one in zip(written, branches, strict=True) if name in self._named}
-        union = AvroUnionConverter(branches, records)
+            return AvroTypeMapping(schema, kinds, of_optional(branches[1].dump), of_optional(branches[1].load))
+        union = AvroUnionConverter(branches, written)
         return AvroTypeMapping(schema, kinds, union.dump, union.load)
 
     def _written(self, schema: Any) -> str:
@@ -530,7 +553,7 @@ def _beginning_with_each(schema: Any) -> list[Any]:
     return [[one, *(other for other in schema if other is not one)] for one in schema]
 
 
-def _bare(kind: Any) -> tuple[Any, tuple[Any, ...]]:
+def bare(kind: Any) -> tuple[Any, tuple[Any, ...]]:
     """Return the type behind Annotated, NewType and `type` statements, and the annotations."""
     limits: tuple[Any, ...] = ()
     while True:
@@ -545,6 +568,15 @@ def _bare(kind: Any) -> tuple[Any, tuple[Any, ...]]:
             return (type(None) if kind is None else kind), limits
 
 
+def members_of(kind: Any) -> list[Any]:
+    """Return the types of a union, also of those inside it. Any other type is its own only member."""
+    plain = bare(kind)[0]
+    if typing.get_origin(plain) not in {typing.Union, types.UnionType}:
+        return [kind]
+    members = [member for part in typing.get_args(plain) for member in members_of(part)]
+    return [member for index, member in enumerate(members) if member not in members[:index]]
+
+
 def _decimal(limits: Sequence[Any]) -> AvroTypeMapping:
     """Map a Decimal, with the digits that pydantic's Field(max_digits=..., decimal_places=...) allows."""
     parts = [part for limit in limits for part in (limit, *getattr(limit, "metadata", ()))]
@@ -553,7 +585,9 @@ def _decimal(limits: Sequence[Any]) -> AvroTypeMapping:
     scale = SCALE if places is None else places
     precision = max(PRECISION if digits is None else digits, scale, 1)
     schema = {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
-    return AvroTypeMapping(schema, (Decimal,), None, short_decimal if places is None else None)
+    return AvroTypeMapping(
+        schema, (Decimal,), not_raw(Decimal, (bytes, bytearray)), short_decimal if places is None else None
+    )
 
 
 def _at(path: str) -> str:

@@ -5,14 +5,22 @@ The bytes are UTF-8 without blanks, as Confluent's serializers write them.
 
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache
 from typing import Any
 
 from penstock.client.errors import InvalidSchemaError
-from penstock.client.schemas.avro_types import shown
-from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, library
+from penstock.client.schemas.codec import HEAD_BYTES, MAX_VALUE_DEPTH, Decode, EncodingError, SchemaText, library
+from penstock.client.schemas.exact_values import shown
+from penstock.client.schemas.json_branches import alike_in, branches_of, linked, title_of
+from penstock.client.schemas.json_reading import ReadClass, chooser
+from penstock.client.schemas.json_writing import ValueChecks
 from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas.json_drafts import dialect_note, draft_of
+
+_ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+_MASK = b'"**********"'
+"""What pydantic writes for a secret."""
 
 
 class JsonCodec:
@@ -56,22 +64,52 @@ class JsonModelCodec:
             raise TypeError(f"{getattr(kind, '__name__', kind)} has no JSON Schema: {error.message}") from error
         self._kind = kind
         self.schema = SchemaText("json", json.dumps(_closed(schema)))
+        self._dump = self._adapter.serializer.to_python
+        self._adapter_of: Callable[[Any], Any] = cache(pydantic.TypeAdapter)
+        self._check = ValueChecks(self._adapter_of).of([kind]).check
+        self._check_secrets = ValueChecks(self._adapter_of, refuses_secrets=True).of([kind]).check
+
+    def check_unions(self) -> None:
+        """Raise TypeError if readers could not tell which class of a union an object has."""
+        if alike := alike_in(linked(json.loads(self.schema.text), {})):
+            one, other = map(title_of, alike)
+            raise TypeError(
+                f"JSON cannot tell {one} from {other}, since it does not name an object's class. Give each class a "
+                f'field with a value of its own, such as `kind: Literal["{one}"] = "{one}"`, or use Avro'
+            )
 
     def encode(self, value: Any) -> bytes:
         """See SchemaCodec."""
         if isinstance(self._kind, type) and not isinstance(value, self._kind):
             raise EncodingError(Reason.INVALID_ARGUMENT, f"{shown(value)} is no {self._kind.__name__}")
         try:
-            plain = self._adapter.dump_python(value, mode="json", by_alias=True, warnings="error")
-            return _bytes_of(plain)
-        except (ValueError, TypeError) as error:
+            plain = self._dump(value, mode="json", by_alias=True, warnings="error")
+            data = _bytes_of(plain)
+            (self._check_secrets if data.find(_MASK) >= 0 else self._check)(value)
+        except (ValueError, TypeError, RecursionError) as error:
             raise EncodingError(Reason.INVALID_ARGUMENT, f"it does not fit the schema: {error}") from error
+        return data
 
     def decoder(self, written: SchemaText) -> Decode:
         """See SchemaCodec."""
         _check_format(written)
-        load = self._adapter.validate_json
-        return lambda data: load(data[HEAD_BYTES:])
+        choose = chooser(linked(json.loads(written.text), _texts(written.uses)), self._kind, self._described)
+        if choose is None:
+            load = self._adapter.validate_json
+            return lambda data: load(data[HEAD_BYTES:])
+        parse, make = library("pydantic_core", "JSON").from_json, _maker(self._adapter)
+        return lambda data: make(choose(parse(data[HEAD_BYTES:])))
+
+    def _described(self, kind: Any) -> ReadClass:
+        adapter = self._adapter_of(kind)
+        schema = _closed(adapter.json_schema(schema_generator=_generator()))
+        return ReadClass(kind, branches_of([linked(schema, {})])[0], _maker(adapter))
+
+
+def _maker(adapter: Any) -> Callable[[Any], Any]:
+    """Return a function that validates parsed JSON. It is not strict, since a time, for example, is still a text."""
+    validate = adapter.validator.validate_python
+    return lambda value: validate(value, strict=False)
 
 
 def _generator() -> Any:
@@ -123,7 +161,29 @@ def check(problems: Callable[[Any], Any], value: Any) -> None:
 
 
 def _bytes_of(value: Any) -> bytes:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
+    """Return a value as JSON. Raises ValueError, which names the part that JSON cannot hold."""
+    try:
+        return _ENCODER.encode(value).encode()
+    except (ValueError, TypeError) as error:
+        raise ValueError(f"{'.'.join(_path_to_unwritable(value)) or 'the value'}: {error}") from error
+
+
+def _path_to_unwritable(value: Any) -> Iterator[str]:
+    for _ in range(MAX_VALUE_DEPTH):  # it may contain itself
+        parts = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
+        found = next(((name, part) for name, part in parts if not _is_writable(part)), None)
+        if found is None:
+            return
+        name, value = found
+        yield str(name)
+
+
+def _is_writable(value: Any) -> bool:
+    try:
+        _ENCODER.encode(value).encode()
+    except (ValueError, TypeError):
+        return False
+    return True
 
 
 def _texts(uses: Mapping[str, SchemaText]) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError, EncodeError, Message
 
 from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, decode_path, encode_path
 from penstock.protocol.reasons import Reason
@@ -41,7 +41,7 @@ class ProtobufCodec:
             raise EncodingError(Reason.INVALID_ARGUMENT, text)
         try:
             return self._path + value.SerializeToString()
-        except ValueError as error:  # a required field is missing
+        except (EncodeError, ValueError) as error:  # a required field is missing
             raise EncodingError(Reason.INVALID_ARGUMENT, f"it cannot be serialized: {error}") from error
 
     def decoder(self, written: SchemaText) -> Decode:

@@ -1,6 +1,6 @@
 """The calls of producers and consumers to the cluster's schema registry: register, look up and fetch schemas."""
 
-from penstock.client.errors import IncompatibleSchemaError, UnknownSchemaError
+from penstock.client.errors import AccessDeniedError, IncompatibleSchemaError, UnknownSchemaError
 from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.schemas.codec import Format, SchemaText
@@ -30,6 +30,19 @@ class SchemaRegistryClient:
         Raises IncompatibleSchemaError, UnknownSchemaError without `register`, and other PenstockErrors.
         """
         return (await self._version(subject, schema, register=register)).id
+
+    async def is_change(self, subject: str, schema: SchemaText) -> bool:
+        """Return whether a subject has versions, and this schema is none of them. False if the user may not ask."""
+        request, policy = pb.GetSchemaRequest(subject=subject), CallRetryPolicy(self.timeout_ms)
+        try:
+            await self.session.caller.call(lambda c: c.schemas.GetSchema, request, pb.GetSchemaResponse, policy)
+        except (UnknownSchemaError, AccessDeniedError):
+            return False
+        try:
+            await self.id_of(subject, schema, register=False)
+        except UnknownSchemaError:
+            return True
+        return False
 
     async def schema(self, schema_id: int) -> SchemaText:
         """Return a schema with all that it refers to. Raises UnknownSchemaError and other PenstockErrors."""

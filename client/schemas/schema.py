@@ -4,9 +4,11 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, Generic, overload
+from types import UnionType
+from typing import Any, Generic, Protocol, TypeAlias, overload
 
 from google.protobuf.message import Message
+from typing_extensions import TypeVar
 
 from penstock.client.checks import invalid, one_of
 from penstock.client.errors import InvalidSchemaError
@@ -23,6 +25,7 @@ from penstock.client.schemas.codec import (
     check_depth,
 )
 from penstock.protocol import text_files
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.text_files import FileError
 
@@ -86,10 +89,11 @@ class Schema(Generic[V]):
     @overload
     def __init__(
         self: "Schema[Any]",
-        of: Mapping[str, Any] | Sequence[Any] | str | Path,
+        of: Mapping[str, Any] | Sequence[Any] | str | Path | UnionType,
         *,
         format: Format | None = ...,
         register: bool = ...,
+        namespace: str | None = ...,
     ) -> None: ...
 
     def __init__(
@@ -169,6 +173,66 @@ def schema_of(given: Any) -> Schema[Any]:
     return given if isinstance(given, Schema) else Schema(given)
 
 
+# ---- The schemas of a client's topics.
+
+_V_co = TypeVar("_V_co", covariant=True)
+
+
+class _Untyped(Protocol[_V_co]):
+    """A dictionary or a union as a schema. Type checkers then take keys or values for `Any` rather than for bytes.
+
+    They find the parameter in `__reduce__`, since both classes declare that it returns a tuple of `Any`.
+    """
+
+    def __reduce__(self) -> str | tuple[_V_co, ...]: ...
+    def __getitem__(self, key: Any, /) -> Any: ...
+
+
+SchemaArgument: TypeAlias = type[V] | Schema[V] | _Untyped[V] | None
+"""What clients take as `value_schema` and `key_schema`: one schema, or a dictionary with one for each topic."""
+
+
+class TopicSchemas:
+    """The schemas of a client's keys, or of its values: one for all topics, or one for each of some topics."""
+
+    def __init__(self, given: Any) -> None:
+        """Raises TypeError if a class has no schema, and InvalidRequestError."""
+        self.by_topic: dict[str, Schema[Any]] = {}
+        self.default: Schema[Any] | None = None
+        """The schema of the topics that are not in `by_topic`."""
+        if isinstance(given, Mapping) and not _is_schema(given):
+            self.by_topic = {topic: _schema_of_topic(topic, one) for topic, one in given.items() if one is not None}
+        elif given is not None:
+            self.default = schema_of(given)
+
+    def __bool__(self) -> bool:
+        """Whether any topic has a schema."""
+        return self.default is not None or bool(self.by_topic)
+
+    def of(self, topic: str) -> Schema[Any] | None:
+        """Return a topic's schema, or None if it has bytes."""
+        return self.by_topic.get(topic, self.default)
+
+
+def _is_schema(given: Mapping[Any, Any]) -> bool:
+    """Return whether a dictionary is a schema of Avro or JSON Schema. Otherwise its keys are topics."""
+    try:
+        json.dumps(given)
+    except TypeError:  # it has a class, a `Schema` or a path
+        return False
+    return "type" in given or _format_of_schema(given) == "json"
+
+
+def _schema_of_topic(topic: Any, given: Any) -> Schema[Any]:
+    if not isinstance(topic, str):
+        raise invalid(f"a dictionary of schemas has the names of topics as its keys, not {topic!r:.100}")
+    try:
+        return schema_of(given)
+    except (TypeError, OSError, PenstockError) as error:
+        error.add_note(f"It was given as the schema of the topic {topic!r}.")
+        raise
+
+
 def _codecs_of(of: Any, wanted: Format | None, namespace: str | None) -> dict[Format, Callable[[], SchemaCodec]]:
     """Return a factory for the codec of each possible format. Each codec is made once, when it is needed."""
     if isinstance(of, (Mapping, str, Path)) or type(of) is list:
@@ -178,7 +242,7 @@ def _codecs_of(of: Any, wanted: Format | None, namespace: str | None) -> dict[Fo
         return {text.format: _once(partial(_of_text, text))}
     if isinstance(of, type) and issubclass(of, Message):
         return {"protobuf": _once(partial(_of_message, of))}
-    return {"avro": _once(partial(_avro_of_type, of, namespace)), "json": _once(partial(_json_of_type, of))}
+    return {"avro": _once(partial(_avro_of_type, of, namespace)), "json": _once(partial(_json_of_type, of, wanted))}
 
 
 def _once(make: Callable[[], SchemaCodec]) -> Callable[[], SchemaCodec]:
@@ -206,13 +270,16 @@ def _avro_of_type(kind: Any, namespace: str | None) -> SchemaCodec:
     from penstock.client.schemas.avro_types import mapped  # noqa: PLC0415 - the same
 
     mapping = mapped(kind, namespace)
-    return AvroCodec(SchemaText("avro", json.dumps(mapping.schema)), mapping.dump, mapping.load)
+    return AvroCodec(SchemaText("avro", json.dumps(mapping.schema)), mapping.dump, mapping.load, mapping.literals)
 
 
-def _json_of_type(kind: Any) -> SchemaCodec:
+def _json_of_type(kind: Any, wanted: Format | None) -> SchemaCodec:
     from penstock.client.schemas.json_codec import JsonModelCodec  # noqa: PLC0415 - only what is used is imported
 
-    return JsonModelCodec(kind)
+    codec = JsonModelCodec(kind)
+    if wanted == "json":  # otherwise it only reads, and the writer's schema may tell the classes apart
+        codec.check_unions()
+    return codec
 
 
 def text_of(of: Any, wanted: Format | None) -> SchemaText:

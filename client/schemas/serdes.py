@@ -3,11 +3,12 @@
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from penstock.client.checks import one_of
-from penstock.client.errors import BufferFullError, UndecodableRecordError, UnknownSchemaError
+from penstock.client.errors import BufferFullError, IncompatibleSchemaError, UndecodableRecordError, UnknownSchemaError
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import NewRecord, Record
@@ -18,11 +19,12 @@ from penstock.client.schemas.codec import (
     MissingLibraryError,
     NotFramedError,
     SchemaCodec,
+    SchemaText,
     head_of,
     id_of,
 )
 from penstock.client.schemas.registry import SchemaRegistryClient
-from penstock.client.schemas.schema import Schema, schema_of
+from penstock.client.schemas.schema import Schema, TopicSchemas
 from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
@@ -40,11 +42,11 @@ FAILURE_MS = 1_000
 """How long a topic's records get the error of a failed registration, before it is tried again."""
 
 
-class _SchemaIdPrefixes(NamedTuple):
-    """The bytes before a topic's keys and values, which name their schemas. None where there is no schema."""
+class _Encoder(NamedTuple):
+    """The codec of a topic's keys or values, and the bytes before them, which name their schema."""
 
-    key: bytes | None
-    value: bytes | None
+    prefix: bytes
+    codec: SchemaCodec
 
 
 class _SchemaRegistrationFailure(NamedTuple):
@@ -66,11 +68,13 @@ class RecordSerializer:
     `encode` may be called by any thread, everything else on the event loop.
     """
 
-    def __init__(self, key: Schema[Any] | None, value: Schema[Any] | None) -> None:
-        self._schemas = key, value
-        self._key: SchemaCodec | None = None if key is None else key.codec(key.format)
-        self._value: SchemaCodec | None = None if value is None else value.codec(value.format)
-        self._known: OrderedDict[str, _SchemaIdPrefixes] = OrderedDict()
+    def __init__(self, keys: TopicSchemas, values: TopicSchemas) -> None:
+        """Raises ValueError for a schema that cannot write."""
+        self._keys, self._values = keys, values
+        for schema in (keys.default, values.default, *keys.by_topic.values(), *values.by_topic.values()):
+            _codec_of(schema)
+        self._known: OrderedDict[str, tuple[_Encoder | None, _Encoder | None]] = OrderedDict()
+        """The encoders of each topic's keys and values. None where there is no schema."""
         self._failed: dict[str, _SchemaRegistrationFailure] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         self._registry: SchemaRegistryClient | None = None
@@ -92,22 +96,29 @@ class RecordSerializer:
         Raises NotRegisteredError: call `register`, wait, and try again. Raises EncodingError for a wrong value, and the
         error of a registration that has failed.
         """
-        prefixes = self._known.get(topic)
-        if prefixes is None:
+        encoders = self._known.get(topic)
+        if encoders is None:
+            if not self.has_schema(topic):
+                return key, value
             self._refuse(topic)
             raise NotRegisteredError(Reason.OVERLOADED, f"the schemas of topic {topic!r} are being registered")
-        if key is not None and prefixes.key is not None:
-            key = prefixes.key + _encoded(self._key, topic, "key", key)
-        if value is not None and prefixes.value is not None:
-            value = prefixes.value + _encoded(self._value, topic, "value", value)
+        keys, values = encoders
+        if key is not None and keys is not None:
+            key = keys.prefix + _encoded(keys.codec, topic, "key", key)
+        if value is not None and values is not None:
+            value = values.prefix + _encoded(values.codec, topic, "value", value)
         return key, value
+
+    def has_schema(self, topic: str) -> bool:
+        """Return whether the keys or the values of a topic have a schema."""
+        return self._values.of(topic) is not None or self._keys.of(topic) is not None
 
     def fixed(self, topic: str, key: Any, value: Any) -> tuple[Any, Any]:
         """Return a key and a value that `encode` takes later, as they are now. Needs no ids. Raises EncodingError."""
-        if key is not None and self._key is not None:
-            key = _Serialized(_encoded(self._key, topic, "key", key))
-        if value is not None and self._value is not None:
-            value = _Serialized(_encoded(self._value, topic, "value", value))
+        if key is not None and (codec := _codec_of(self._keys.of(topic))):
+            key = _Serialized(_encoded(codec, topic, "key", key))
+        if value is not None and (codec := _codec_of(self._values.of(topic))):
+            value = _Serialized(_encoded(codec, topic, "value", value))
         return key, value
 
     def _refuse(self, topic: str) -> None:
@@ -142,7 +153,7 @@ class RecordSerializer:
 
     async def ready(self, topic: str) -> None:
         """Return when the ids for a topic are known. Raises PenstockError."""
-        while topic not in self._known:
+        while topic not in self._known and self.has_schema(topic):
             self._refuse(topic)
             self.register(topic)
             await self.wait()
@@ -154,18 +165,19 @@ class RecordSerializer:
         return [record._replace(key=key, value=value) for record, (key, value) in zip(records, parts, strict=True)]
 
     async def _register(self, topic: str, registry: SchemaRegistryClient) -> None:
-        key, value = self._schemas
         session = registry.session
         try:
-            await session.metadata.topic(topic, registry.timeout_ms)  # no schema for a topic that is not there
-            prefixes = _SchemaIdPrefixes(
-                await _head(registry, f"{topic}-key", key, self._key),
-                await _head(registry, f"{topic}-value", value, self._value),
+            known = await session.metadata.topic(topic, registry.timeout_ms)  # no schema for a topic that is not there
+            if known.compacted:
+                await _check_keys_stay(registry, topic, self._keys.of(topic))
+            encoders = (
+                await _encoder(registry, f"{topic}-key", self._keys.of(topic)),
+                await _encoder(registry, f"{topic}-value", self._values.of(topic)),
             )
         except PenstockError as error:
             self._failed[topic] = _SchemaRegistrationFailure(error, session.clock.monotonic_ms() + FAILURE_MS)
             return
-        self._known[topic] = prefixes
+        self._known[topic] = encoders
         if len(self._known) > MAX_TOPICS:
             self._known.popitem(last=False)
 
@@ -176,22 +188,35 @@ class NotRegisteredError(BufferFullError):
 
 def serializer_of(key: Any, value: Any) -> RecordSerializer | None:
     """Return the serializer for a producer with these schemas, or None if there are none."""
-    if key is None and value is None:
+    keys, values = TopicSchemas(key), TopicSchemas(value)
+    return RecordSerializer(keys, values) if keys or values else None
+
+
+def _codec_of(schema: Schema[Any] | None) -> SchemaCodec | None:
+    return None if schema is None else schema.codec(schema.format)
+
+
+async def _check_keys_stay(registry: SchemaRegistryClient, topic: str, schema: Schema[Any] | None) -> None:
+    """Refuse to register another version of a compacted topic's keys, since each key has the version's id in it."""
+    subject = f"{topic}-key"
+    if schema is not None and schema.register and await registry.is_change(subject, schema.codec(schema.format).schema):
+        raise IncompatibleSchemaError(
+            Reason.INCOMPATIBLE_SCHEMA,
+            f"topic {topic!r} is compacted, and its keys have another schema. A key with this one would neither "
+            "replace nor delete its older records. Change the schema back or use a new topic. To change it all the "
+            f"same, register it as {subject!r} with `Admin.register_schema` or `penstock schema register`",
+            {"subject": subject},
+        )
+
+
+async def _encoder(registry: SchemaRegistryClient, subject: str, schema: Schema[Any] | None) -> _Encoder | None:
+    if schema is None:
         return None
-    return RecordSerializer(None if key is None else schema_of(key), None if value is None else schema_of(value))
+    codec = schema.codec(schema.format)
+    return _Encoder(head_of(await registry.id_of(subject, codec.schema, register=schema.register)), codec)
 
 
-async def _head(
-    registry: SchemaRegistryClient, subject: str, schema: Schema[Any] | None, codec: SchemaCodec | None
-) -> bytes | None:
-    if schema is None or codec is None:
-        return None
-    return head_of(await registry.id_of(subject, codec.schema, register=schema.register))
-
-
-def _encoded(codec: SchemaCodec | None, topic: str, part: str, value: Any) -> bytes:
-    if codec is None:
-        raise EncodingError(Reason.INVALID_ARGUMENT, f"there is no schema for the {part}")
+def _encoded(codec: SchemaCodec, topic: str, part: str, value: Any) -> bytes:
     try:
         return value.data if type(value) is _Serialized else codec.encode(value)
     except EncodingError as error:
@@ -224,13 +249,12 @@ class DeserializerSettings:
     def __init__(self, key: Any, value: Any, on_undecodable: OnUndecodable) -> None:
         """Raises TypeError if a class has no schema, and InvalidRequestError."""
         one_of("on_undecodable", on_undecodable, CHOICES)
-        self.key = None if key is None else schema_of(key)
-        self.value = None if value is None else schema_of(value)
+        self.keys, self.values = TopicSchemas(key), TopicSchemas(value)
         self.on_undecodable = on_undecodable
 
     def __bool__(self) -> bool:
         """Whether there is anything to decode."""
-        return self.key is not None or self.value is not None
+        return bool(self.keys or self.values)
 
 
 class RecordDeserializer:
@@ -240,11 +264,25 @@ class RecordDeserializer:
         self.on_undecodable = settings.on_undecodable
         self.is_off = False
         """If True, the consumer hands out records undecoded, because process() decodes them one by one."""
-        parts = ("key", settings.key), ("value", settings.value)
-        self._parts = [_KeyOrValueDeserializer(*part, is_raw=self.on_undecodable == "raw") for part in parts]
+        self._written: dict[int, SchemaText | UnknownSchemaError] = {}
+        """The writers' schemas by their ids, or why the registry has none."""
+        part = partial(_KeyOrValueDeserializer, written=self._written, is_raw=self.on_undecodable == "raw")
+        keys, values = settings.keys, settings.values
+        self._default = part("key", keys.default), part("value", values.default)
+        self._by_topic = {
+            topic: (part("key", keys.of(topic)), part("value", values.of(topic)))
+            for topic in keys.by_topic.keys() | values.by_topic.keys()
+        }
         self._registry = SchemaRegistryClient(session, timeout_ms)
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        session.connections.cluster.on_gone.extend(part.start_afresh for part in self._parts)
+        session.connections.cluster.on_gone.append(self._start_afresh)
+
+    def _start_afresh(self, _: PenstockError) -> None:
+        """Forget the schemas when the client switches clusters: the same ids mean other schemas there."""
+        self._written.clear()
+        for key, value in (self._default, *self._by_topic.values()):
+            key.start_afresh()
+            value.start_afresh()
 
     async def close(self) -> None:
         """End all tasks."""
@@ -255,7 +293,7 @@ class RecordDeserializer:
 
         Raises MissingSchemaError and UndecodableRecordError.
         """
-        key, value = self._parts
+        key, value = self._by_topic.get(record.topic, self._default)
         try:
             return record._replace(key=key.decode(record.key), value=value.decode(record.value))
         except MissingSchemaError:
@@ -295,24 +333,32 @@ class RecordDeserializer:
         backoff = Backoff(session.rng)
         while True:
             try:
-                written = await self._registry.schema(schema_id)
+                written: SchemaText | UnknownSchemaError = await self._registry.schema(schema_id)
             except UnknownSchemaError as error:
-                for part in self._parts:
-                    part.refuse(schema_id, error)
-                return
+                written = error
             except PenstockError as error:
                 _LOG.warning("schema %d could not be fetched, which is tried again: %s", schema_id, error)
                 await session.clock.sleep_ms(backoff.next_ms())
-            else:
-                for part in self._parts:
-                    part.learn(schema_id, written)
-                return
+                continue
+            self._written[schema_id] = written
+            if len(self._written) > MAX_SCHEMAS:
+                self._written.pop(next(iter(self._written)))
+            return
 
 
 class _KeyOrValueDeserializer:
     """The deserializer of either keys or values, with a decoder for each schema id."""
 
-    def __init__(self, name: str, schema: Schema[Any] | None, *, is_raw: bool) -> None:
+    def __init__(
+        self,
+        name: str,
+        schema: Schema[Any] | None,
+        *,
+        written: Mapping[int, SchemaText | UnknownSchemaError],
+        is_raw: bool,
+    ) -> None:
+        """`written` has the schemas that were fetched."""
+        self._written = written
         self._name = name
         self._schema = schema
         self._is_raw = is_raw
@@ -339,7 +385,10 @@ class _KeyOrValueDeserializer:
             if decode is None:
                 raise NotFramedError(f"the {self._name} was written without a schema: {error}") from None
             raise
-        raise MissingSchemaError(schema_id)
+        if schema_id not in self._written:
+            raise MissingSchemaError(schema_id)
+        self._learn(self._schema, schema_id, self._written[schema_id])
+        return self.decode(data)
 
     def _tell(self, schema_id: int | None, error: Exception) -> None:
         """Log why data is left undecoded, once for each schema. Keys without a schema are common, and not logged."""
@@ -350,21 +399,22 @@ class _KeyOrValueDeserializer:
             why = printable(str(error) or type(error).__name__)
             _LOG.warning("a %s %s stays bytes, and further ones are not told: %.500s", self._name, which, why)
 
-    def learn(self, schema_id: int, written: Any) -> None:
+    def _learn(self, schema: Schema[Any], schema_id: int, written: SchemaText | UnknownSchemaError) -> None:
         """Make the decoder for a schema that was fetched from the registry."""
-        if self._schema is None:
+        if isinstance(written, UnknownSchemaError):
+            self._refuse(schema_id, written)
             return
         try:
-            self._remember(schema_id, self._schema.decoder(written))
+            self._remember(schema_id, schema.decoder(written))
         except Exception as error:  # noqa: BLE001 - each record with this schema gets it, and others go on
-            self.refuse(schema_id, error)
+            self._refuse(schema_id, error)
 
-    def start_afresh(self, _: PenstockError) -> None:
-        """Forget the schemas when the client switches clusters: the same ids mean other schemas there."""
+    def start_afresh(self) -> None:
+        """Forget the decoders."""
         self._known.clear()
         self._told.clear()
 
-    def refuse(self, schema_id: int, error: Exception) -> None:
+    def _refuse(self, schema_id: int, error: Exception) -> None:
         """Let each record of this schema fail."""
         text = error.message if isinstance(error, PenstockError) else str(error)
 
@@ -381,7 +431,8 @@ class _KeyOrValueDeserializer:
 
 def _undecodable(record: Record, error: Exception) -> UndecodableRecordError:
     where = f"{record.topic}-{record.partition} offset {record.offset}"
-    text = f"the record at {where} cannot be decoded: {error}. on_undecodable='skip' leaves such records out"
+    advice = "Give the consumer a schema that reads it, or drop all such records with on_undecodable='skip'"
+    text = f"the record at {where} cannot be decoded: {error}. {advice}"
     details = {"topic": record.topic, "partition": str(record.partition), "offset": str(record.offset)}
     failure = UndecodableRecordError(Reason.SCHEMA_MISMATCH, text, details)
     failure.record = record

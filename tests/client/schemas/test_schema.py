@@ -9,7 +9,7 @@ import pytest
 
 from penstock.client import InvalidRequestError, InvalidSchemaError, Schema
 from penstock.client.schemas.codec import Format, MissingLibraryError, SchemaText, library
-from penstock.client.schemas.schema import text_of
+from penstock.client.schemas.schema import TopicSchemas, text_of
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from tests.client.schemas.models import Card
 
@@ -38,6 +38,22 @@ pytestmark = pytest.mark.long
 )
 def test_the_format_follows_from_what_is_given(given: Any, format_: str) -> None:
     assert Schema(given).format == format_
+    assert TopicSchemas(given).of("any").format == format_
+    by_topic = TopicSchemas({"orders": given, "raw": None})
+    assert (by_topic.of("orders").format, by_topic.of("raw"), by_topic.of("other")) == (format_, None, None)
+
+
+@pytest.mark.parametrize("topic", ["type", "items", "properties", "fields", "enum"])
+def test_a_topic_may_have_the_name_of_a_keyword(topic: str) -> None:
+    for given in (Card, Schema("string")):
+        assert list(TopicSchemas({topic: given}).by_topic) == [topic]
+
+
+def test_the_error_of_a_topics_schema_names_the_topic() -> None:
+    with pytest.raises(TypeError, match="the schema of the topic 'orders'"):
+        TopicSchemas({"orders": object})
+    with pytest.raises(InvalidRequestError, match="names of topics as its keys"):
+        TopicSchemas({Card: "orders"})
 
 
 def test_the_format_can_be_named() -> None:

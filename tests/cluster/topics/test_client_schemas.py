@@ -337,6 +337,87 @@ async def test_objects_in_transactions(bootstrap: str, topic: str) -> None:
         assert [record.value for record in await read(consumer, 2)] == [Order(1), Order(2)]
 
 
+# -- a schema for each topic
+
+
+@dataclass
+class Total:
+    number: int
+
+
+@pytest.fixture
+def three(bootstrap: str, topic: str) -> tuple[list[str], dict[str, Any]]:
+    """Three topics, and the schemas of a client: orders with keys of bytes, totals with keys of text, and bytes."""
+    names = [topic, f"{topic}-totals", f"{topic}-plain"]
+    with blocking.Admin(bootstrap) as admin:
+        for name in names[1:]:
+            admin.create_topic(name)
+    values = {names[0]: Order, names[1]: Schema(Total, format="json")}
+    return names, {"value_schema": values, "key_schema": {names[1]: str}}
+
+
+SENT = [(b"a", Order(1)), ("b", Total(2)), (b"c", b"\0\0\0\0\1 looks framed")]
+"""A key and a value for each of the three topics."""
+
+
+def by_topic(names: list[str], records: list[Any]) -> list[Any]:
+    return [(one.key, one.value) for name in names for one in records if one.topic == name]
+
+
+async def test_one_transaction_writes_each_topic_with_its_schema(bootstrap: str, topic: str, three: Any) -> None:
+    names, schemas = three
+    async with Producer(bootstrap, transactional_id=topic, **schemas) as producer, producer.transaction() as tx:
+        tx.send_nowait(names[2], SENT[2][1], key=SENT[2][0])  # bytes wait for no registration
+        for name, (key, value) in zip(names[:2], SENT, strict=False):
+            await tx.send(name, value, key=key)
+        with pytest.raises(InvalidRequestError, match=r"Total\(number=2\) is no Order"):
+            await tx.send(names[0], Total(2))
+        with pytest.raises(TypeError, match="bytes"):
+            await tx.send(names[2], Order(1))
+    for kind in ({}, {"group": topic}, {"queue": f"{topic}-jobs"}):
+        async with Consumer(bootstrap, topics=names, **kind, **schemas) as consumer:
+            assert by_topic(names, await read(consumer, 3)) == SENT
+    async with Admin(bootstrap) as admin:
+        subjects = {one.subject for one in (await admin.list_subjects(topic)).subjects}
+    assert subjects == {f"{names[0]}-value", f"{names[1]}-key", f"{names[1]}-value"}
+
+
+def test_the_blocking_clients_take_a_schema_for_each_topic(bootstrap: str, topic: str, three: Any) -> None:
+    names, schemas = three
+    with blocking.Producer(bootstrap, **schemas) as producer:
+        for name, (key, value) in zip(names, SENT, strict=True):
+            producer.append(name, 0, [NewRecord(value, key)])
+            producer.send_and_wait(name, value, key=key)
+    with blocking.Producer(bootstrap, transactional_id=topic, **schemas) as producer, producer.transaction() as tx:
+        for name, (key, value) in zip(names, SENT, strict=True):
+            tx.send(name, value, key=key)
+    seen: list[Any] = []
+    with blocking.Consumer(bootstrap, topics=names, group=topic, **schemas) as consumer:
+
+        def handle(record: Any) -> None:
+            seen.append(record)
+            if len(seen) == 9:
+                consumer.stop()
+
+        consumer.process(handle, concurrency=1)
+    assert by_topic(names, seen) == [one for one in SENT for _ in range(3)]
+
+
+async def test_the_keys_of_a_compacted_topic_change_their_schema_only_on_request(bootstrap: str, topic: str) -> None:
+    name, later = f"{topic}-state", make_dataclass("Total", [("number", int), ("region", str, "eu")])
+    async with Admin(bootstrap) as admin:
+        await admin.create_topic(name, config={"cleanup_policy": "compact"})
+        for _ in range(2):
+            async with Producer(bootstrap, key_schema=Total) as producer:
+                await producer.send_and_wait(name, b"old", key=Total(1))
+        async with Producer(bootstrap, key_schema=later) as producer:
+            with pytest.raises(IncompatibleSchemaError, match="neither replace nor delete its older records"):
+                await producer.send(name, None, key=later(1))
+        await admin.register_schema(f"{name}-key", later)
+    async with Producer(bootstrap, key_schema=later) as producer:
+        assert (await producer.send_and_wait(name, b"new", key=later(1))).offset == 2
+
+
 # -- the command line
 
 
@@ -447,7 +528,7 @@ EXAMPLES = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL
 def test_an_example_of_the_guide_runs(bootstrap: str, number: int, capsys: pytest.CaptureFixture[str]) -> None:
     with blocking.Admin(bootstrap) as admin:
         known = {topic.name for topic in admin.list_topics()}
-        for name in {"orders", "payments"} - known:
+        for name in {"orders", "invoices", "totals"} - known:
             admin.create_topic(name)
     names: dict[str, Any] = {"BOOTSTRAP": bootstrap, "__name__": "__main__"}
     exec(compile(EXAMPLES[number], f"example {number}", "exec"), names)
