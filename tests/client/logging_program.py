@@ -22,6 +22,7 @@ from penstock.client.producer import deliveries
 BOOTSTRAP = os.environ["PENSTOCK_BOOTSTRAP"] = sys.argv[1]
 ROOT, LOG = logging.getLogger(), logging.getLogger("program")
 logging.basicConfig(level=logging.DEBUG, stream=sys.stdout, format="%(message)s")
+KEPT: list[object] = []
 manual: dict[str, Any] = {}
 exec(sys.stdin.read(), manual)
 handler: Any = ROOT.handlers[-1]
@@ -66,8 +67,16 @@ def lost_at_exit() -> None:
     LOG.info("lost")
 
 
-def lost_at_shutdown() -> None:
+def lose_with_a_warning() -> None:
+    """The future is kept, so the handler's `close` logs the loss instead of raising it."""
+    send = handler.producer.send
+    handler.producer.send = lambda *record: KEPT.append(send(*record))
     LOG.info("lost")
+    del handler.producer.send
+
+
+def lost_at_shutdown() -> None:
+    lose_with_a_warning()
     logging.shutdown()
 
 
@@ -79,7 +88,7 @@ def lost_at_a_new_configuration() -> None:
             admin.list_topics()
         return logging.StreamHandler(sys.stdout)
 
-    LOG.info("lost")
+    lose_with_a_warning()
     handlers = {"new": {"()": connected}}
     logging.config.dictConfig({"version": 1, "handlers": handlers, "root": {"level": "DEBUG", "handlers": ["new"]}})
 
@@ -90,7 +99,7 @@ def lost_while_it_runs() -> None:
     failed = threading.Event()
     write = log_relay._stderr.emit
     log_relay._stderr.emit = lambda line: (write(line), failed.set())  # type: ignore[method-assign,assignment]
-    LOG.info("lost")
+    lose_with_a_warning()
     failed.wait()
     handler.producer.send_nowait("logs", b"gives the next warning its time", on_delivery=lambda *_: None)
     handler.producer.flush()
