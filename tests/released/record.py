@@ -18,7 +18,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from tests.released.releases import LIST, RECORDED, RELEASES, read, read_messages
+from tests.released.releases import LIST, PROMISED, RECORDED, RELEASES, read, read_messages
 
 NODE_SETTINGS = """\
 node_id = 1
@@ -187,7 +187,7 @@ def add_release(checkout: Path) -> Path:
     sys.path.insert(0, str(checkout))  # before Penstock is imported
     if Path(import_module("penstock").__file__ or "").parents[1] != checkout:
         raise RefusedError(f"{checkout} has no package penstock")
-    if lost := [f"{release}: {line}" for release in RELEASES for line in missing(release)]:
+    if lost := [f"{release}: {line}" for release in PROMISED for line in missing(release)]:
         raise RefusedError("\n".join(["this was offered before:", *lost]))
     with tempfile.TemporaryDirectory() as scratch:
         (folder := Path(scratch, commit)).mkdir()

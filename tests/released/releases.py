@@ -27,6 +27,8 @@ SINCE_CELERY = RELEASES[5:]
 """These have Celery's tasks, the report of a backup service, and a commit that lists finished records."""
 SINCE_PRIORITIES = RELEASES[6:]
 """These have priorities, quotas of prefixes, copied users, Celery's revocations, and a backup by a wrong clock."""
+PROMISED = RELEASES[6:]
+"""Their names of Python stay. Earlier records also have internal names, which may change."""
 
 
 def read(release: str, name: str) -> Any:

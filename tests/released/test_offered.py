@@ -15,17 +15,17 @@ from penstock.client.moved import MODULES, NAMES, PACKAGES
 from penstock.node.settings.config import NodeLimits, load
 from tests.released import command_lines, messages, python_api, record
 from tests.released.record import unrecorded_settings
-from tests.released.releases import FIRST, RECORDED, RELEASES, read, read_messages
+from tests.released.releases import FIRST, PROMISED, RECORDED, RELEASES, read, read_messages
 
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", PROMISED)
 def test_every_module_and_its_names_can_be_imported(release: str) -> None:
     assert not python_api.missing_imports(read(release, "imports.json"))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", PROMISED)
 def test_every_class_method_and_argument_is_there(release: str) -> None:
     assert not python_api.missing_api(read(release, "api.json"))
 
@@ -87,13 +87,12 @@ def test_the_next_record_can_be_made_of_the_manual_and_is_checked(monkeypatch: p
     assert [line.partition(":")[0] for line in python_api.missing_api(api)] == ["penstock.protocol.keys.partition_of"]
 
 
-def test_a_commit_that_lacks_an_internal_name_of_an_earlier_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_commit_that_lacks_a_name_of_an_earlier_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record, "commit_of", lambda _: "0000000")
-    monkeypatch.setattr(record, "RELEASES", ("11d6817",))
     monkeypatch.setattr(record, "record", lambda *_: pytest.fail("the commit is being recorded"))
     monkeypatch.setattr(sys, "path", sys.path.copy())
-    monkeypatch.delattr("penstock.client.log_relay.STUCK_MS")
-    with pytest.raises(record.RefusedError, match=r"offered before:\n11d6817: penstock.client.log_relay.STUCK_MS$"):
+    monkeypatch.setattr("penstock.protocol.keys.partition_of", lambda key: 0)
+    with pytest.raises(record.RefusedError, match=r"offered before:\nf43eb76: penstock.protocol.keys.partition_of"):
         record.add_release(Path(penstock.__file__).parents[1])
 
 
@@ -108,7 +107,7 @@ def test_the_manual_lists_every_release() -> None:
 
 def test_what_is_taken_away_is_noticed() -> None:
     """The record names what today's code does not have: the same as code that has lost it."""
-    api = deepcopy(read(FIRST, "api.json"))
+    api = deepcopy(read(PROMISED[0], "api.json"))
     client = api["penstock.client"]
     client["Admin.list_topics"] = client["Admin.list_topics"].replace("*, ", "*, prefix=..., ")
     client["Consumer.position"] = "def (topic, partition)"
