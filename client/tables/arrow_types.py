@@ -8,11 +8,11 @@ knows them: see `keeps_cells`.
 import base64
 import json
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from datetime import date, time
 from decimal import Decimal
 from functools import reduce
-from typing import Any
+from typing import Any, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -33,6 +33,8 @@ MAX_EXACT_INTEGER = 2**53
 TEXT = pa.string()
 EMPTY_OBJECT = pa.map_(TEXT, pa.null())
 """The type of objects that have no fields so far. Parquet and DuckDB have no struct without fields."""
+FieldPath: TypeAlias = tuple[str | None, ...]
+"""A place within a type: the names of the fields that lead there, with None for the items of a list or map."""
 _UNITS = ("s", "ms", "us", "ns")
 
 
@@ -205,28 +207,35 @@ def exact_schema(tables: Sequence[pa.Table]) -> pa.Schema:
     if not tables:
         raise ValueError("there are no pieces to concatenate")
     schema = common_schema([table.schema for table in tables])
-    rows = pa.struct(schema)
-    for batch in (batch for table in tables if table.schema != schema for batch in table.to_batches()):
-        rows = _exact(batch.to_struct_array(), rows)
-    return pa.schema(rows)
+    batches = (batch for table in tables if table.schema != schema for batch in table.to_batches())
+    paths = {path for batch in batches for path in paths_of_long_integers(batch.to_struct_array())}
+    return pa.schema(unrounded(pa.struct(schema), paths))
 
 
-def rounds(array: pa.Array, to: pa.DataType) -> bool:
-    """Return whether converting an array to a wider type may round an integer."""
-    return bool(array.type != to and _exact(array, to) != to)
+def paths_of_long_integers(array: pa.Array, path: FieldPath = ()) -> Iterator[FieldPath]:
+    """Yield the places at which an array has integers that a float would round."""
+    if types.is_struct(array.type):
+        for name, inner in arrays_of(array).items():
+            yield from paths_of_long_integers(inner, (*path, name))
+    elif types.is_nested(array.type):
+        yield from paths_of_long_integers(array.items if types.is_map(array.type) else array.flatten(), (*path, None))
+    elif types.is_integer(array.type) and has_inexact_numbers(array):
+        numbers = (number for scalar in array if (number := scalar.as_py()) is not None)
+        if any(float(number) != number for number in numbers):
+            yield path
 
 
-def _exact(array: pa.Array, to: pa.DataType) -> pa.DataType:
-    if types.is_struct(to):
-        arrays = arrays_of(array)
-        return pa.struct(
-            {name: _exact(arrays[name], one) if name in arrays else one for name, one in fields_of(to).items()}
-        )
-    if types.is_list(to) and types.is_list(array.type):
-        return pa.list_(_exact(array.flatten(), to.value_type))
-    if types.is_map(to) and types.is_map(array.type):
-        return pa.map_(to.key_type, _exact(array.items, to.item_type))
-    return TEXT if types.is_floating(to) and types.is_integer(array.type) and has_inexact_numbers(array) else to
+def unrounded(kind: pa.DataType, paths: Collection[FieldPath], path: FieldPath = ()) -> pa.DataType:
+    """Return the type with text instead of floats at the places that `paths_of_long_integers` has found."""
+    if not paths:
+        return kind
+    if types.is_struct(kind):
+        return pa.struct({name: unrounded(one, paths, (*path, name)) for name, one in fields_of(kind).items()})
+    if types.is_list(kind):
+        return pa.list_(unrounded(kind.value_type, paths, (*path, None)))
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, unrounded(kind.item_type, paths, (*path, None)))
+    return TEXT if types.is_floating(kind) and path in paths else kind
 
 
 def concat(tables: Sequence[pa.Table]) -> pa.Table:

@@ -11,6 +11,7 @@ how the values are divided into pieces.
 
 import json
 import re
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -32,6 +33,7 @@ from penstock.client.tables.arrow_types import (
     TEXT,
     FieldCounter,
     json_text,
+    number_text,
 )
 
 Form: TypeAlias = Literal[
@@ -185,8 +187,16 @@ def _declared_form(form: Form, value: Any) -> Form | None:
         with suppress(ValueError):
             parsed_time(value, is_date=form == "date")
             return form
-    fits = (form == "number" and kind in (int, float)) or (form == "boolean" and kind is bool)
-    return form if fits else None
+    if form == "number" and kind is int:
+        return form if _is_a_float(value) else "string"
+    return form if (form == "number" and kind is float) or (form == "boolean" and kind is bool) else None
+
+
+def _is_a_float(number: int) -> bool:
+    """Return whether a float holds an integer, or is written as it: JavaScript writes 1e20 without an exponent."""
+    if abs(number) <= MAX_EXACT_INTEGER:
+        return True
+    return abs(number) <= sys.float_info.max and (float(number) == number or number_text(float(number)) == str(number))
 
 
 _RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)?")
@@ -219,20 +229,6 @@ def bounded(shape: Shape, max_names: int) -> Shape:
             fields[name] = ANY_TEXT
             total -= saved
     return ANY_TEXT if total > max_names else shape.having(fields)
-
-
-def unrounded(shape: Shape, kind: pa.DataType) -> pa.DataType:
-    """Return `kind` with text wherever it has floats and `shape` has integers that floats would round.
-
-    `kind` is the shape's type after it was widened for other values. Arrow's types alone cannot tell where that rounds.
-    """
-    if shape.form == "object" and pa.types.is_struct(kind):
-        return pa.struct({field.name: unrounded(shape.fields.get(field.name, OPEN), field.type) for field in kind})
-    if shape.form == "array" and pa.types.is_list(kind):
-        return pa.list_(unrounded(shape.item, kind.value_type))
-    if shape.form == "map" and pa.types.is_map(kind):
-        return pa.map_(kind.key_type, unrounded(shape.item, kind.item_type))
-    return TEXT if shape.form == "long" and pa.types.is_floating(kind) else kind
 
 
 def has_lost_fields(before: Shape, after: Shape) -> bool:

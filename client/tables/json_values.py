@@ -99,11 +99,6 @@ class JsonDecoder:
         self.type = _row_type(self._objects, self._whole)
         self._texts, self._has_warned = texts, False
 
-    @property
-    def shapes(self) -> dict[str, Shape]:
-        """What is known so far about the values of each field."""
-        return {**self._objects.fields, WHOLE_VALUE: self._whole}
-
     def decode(self, values: list[bytes], max_bytes: float = math.inf) -> pa.Array:
         """See rows.Decoder."""
         objects, whole = self._learned([json.loads(value) for value in values[:SAMPLE_VALUES]])
@@ -258,10 +253,10 @@ def _with_large_numbers(shape: Shape, array: pa.Array, data: bytes) -> Shape:
     if shape.fields:
         inner = zip(shape.fields.items(), [array.values] if shape.form == "array" else array.flatten(), strict=True)
         return shape.having({name: _with_large_numbers(one, values, data) for (name, one), values in inner})
-    if shape.is_declared or shape.form not in ("integer", "number") or not has_inexact_numbers(array):
+    if shape.form not in ("integer", "number") or not has_inexact_numbers(array):
         return shape
     if shape.form == "integer":
-        return shape._replace(form="long")
+        return shape if shape.is_declared else shape._replace(form="long")
     if pc.match_substring_regex(data, _LONG_INTEGER).as_py():
         raise ValueError("a large number may have been an integer")
     return shape

@@ -93,7 +93,8 @@ def read_pieces(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions
 
     A piece has all columns of the pieces before it, with the same types or wider ones. The pieces have one schema if
     all records have schemas that were registered for the topic before reading began, unless JSON goes beyond what its
-    schema declares, or records have several message types of one Protobuf file.
+    schema declares, records have several message types of one Protobuf file, or a column of floats meets an integer
+    that it would round.
     """
     config = TableConfig(**options)
     check_libraries()

@@ -26,10 +26,19 @@ from penstock.client.checks import invalid, shortened
 from penstock.client.errors import InvalidSchemaError
 from penstock.client.records import Record
 from penstock.client.schemas.codec import HEAD_BYTES, NotFramedError, SchemaText, decode_path, id_of
-from penstock.client.tables.arrow_types import TEXT, arrays_of, converted, fields_of, keeps_cells, rounds, widened
+from penstock.client.tables.arrow_types import (
+    TEXT,
+    FieldPath,
+    arrays_of,
+    converted,
+    fields_of,
+    keeps_cells,
+    paths_of_long_integers,
+    unrounded,
+    widened,
+)
 from penstock.client.tables.avro import AvroDecoder
 from penstock.client.tables.declared import declared_types, parsed
-from penstock.client.tables.json_shapes import OBJECT, unrounded
 from penstock.client.tables.json_values import WHOLE_VALUE, JsonDecoder
 from penstock.client.tables.options import DataFormat, TableConfig
 from penstock.client.tables.protobuf import ProtobufDecoder
@@ -125,7 +134,7 @@ class _ColumnDecoder:
         self._avro: list[AvroDecoder] = []  # one for each Avro schema, made without regard to the others
         self._used: dict[tuple[int, bytes], None] = {}  # the decoders whose fields are in the type
         self._messages: dict[int, set[str]] = defaultdict(set)  # the Protobuf types that records have, by schema id
-        self._rounded: set[str] = set()  # the columns of which `_warn_of_rounding` has warned
+        self._long_integers: set[FieldPath] = set()  # where any piece has had integers that a float would round
         self._type = pa.null()
         self._add_schemas(self._versions)
         self._reset_type()
@@ -145,7 +154,9 @@ class _ColumnDecoder:
         groups = list(self._groups(values, errors))
         check_size(len(values) * row_bytes(self._type), max_bytes)
         decoded = [(group, part) for group in groups for part in self._decode_group(group, values, errors, max_bytes)]
-        self._type = kind = self._unrounded(reduce(widened, (array.type for _, (_, array) in decoded), self._type))
+        arrays = [array for _, (_, array) in decoded]
+        self._long_integers.update(*map(paths_of_long_integers, arrays))
+        self._type = kind = unrounded(reduce(widened, (one.type for one in arrays), self._type), self._long_integers)
         check_size(len(values) * row_bytes(kind), max_bytes)
         parts = [
             (
@@ -154,30 +165,8 @@ class _ColumnDecoder:
             )
             for group, (rows, array) in decoded
         ]
-        for _, array in parts:
-            self._warn_of_rounding(array, kind)
         ids = [(one.rows, pa.repeat(pa.scalar(one.schema_id, pa.int64()), len(one.rows))) for one in groups]
         return _Decoded(_in_order(parts, kind, len(values)), errors, _in_order(ids, pa.int64(), len(values)))
-
-    def _warn_of_rounding(self, array: pa.Array, kind: pa.DataType) -> None:
-        """Warn once for each column in which one schema has large integers, and another has floats."""
-        if array.type == kind:
-            return
-        is_key = self._name == "key"
-        columns, kinds = ({"_key": array}, {"_key": kind}) if is_key else (arrays_of(array), fields_of(kind))
-        for name, column in columns.items():
-            if name not in self._rounded and rounds(column, kinds.get(name, column.type)):
-                self._rounded.add(name)
-                advice = "choose the key format 'bytes'" if is_key else "declare the column as text or decimal"
-                _LOG.warning("column %r has floats, which round its integers beyond 2**53: %s", name, advice)
-
-    def _unrounded(self, kind: pa.DataType) -> pa.DataType:
-        """Return the type with text where the floats of one decoder would round the undeclared integers of another."""
-        for decoder in (self._plain, *self._decoders.values()) if self._decoders else ():
-            if isinstance(decoder, JsonDecoder):
-                columns = {_column_name(name): shape for name, shape in decoder.shapes.items()}
-                kind = unrounded(columns["_value"] if self._name == "key" else OBJECT.having(columns), kind)
-        return kind
 
     def decode_as(self, values: list[Any], kind: pa.DataType) -> pa.Array:
         """Decode data again that `decode` has found good, with a type that is at least as wide."""

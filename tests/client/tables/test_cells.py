@@ -172,17 +172,40 @@ def test_a_fraction_does_not_round_the_integers_of_another_schema(rows, order):
     assert check_cells(values[::order], rows, schemas) == cells[::order]
 
 
-@pytest.mark.parametrize("is_nested", [False, True])
-@pytest.mark.parametrize(("number", "warnings"), [(2**53, 0), (2**53 + 1, 1)])
-def test_a_long_that_became_a_double_is_rounded_with_a_warning(number, warnings, is_nested, caplog):
-    versions = [record_of(id={"type": "map", "values": one} if is_nested else one) for one in ("long", "double")]
+@pytest.mark.parametrize("rows", [1, 9])
+@pytest.mark.parametrize("subjects", [{}, None], ids=["found", "registered"])
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("number", "cells"),
+    [(2**53, [2.0**53, 0.5]), (2**60, [2.0**60, 0.5]), (-(2**53) - 1, ["-9007199254740993", "0.5"])],
+)
+def test_a_long_that_became_a_double_is_text_if_a_float_would_round_it(number, cells, order, subjects, rows):
+    def fields(one):
+        return {"id": one, "items": [one], "named": {"a": one}, "small": 1}
+
+    versions = [
+        record_of(id=one, items={"type": "array", "items": one}, named={"type": "map", "values": one}, small=one)
+        for one in ("long", "double")
+    ]
     schemas = {at: text_of("avro", one) for at, one in enumerate(versions, 1)}
-    values = [avro(1, versions[0], {"id": {"a": number} if is_nested else number})] * 2
-    pieces_of(values, 1, schemas)
-    assert caplog.text.count("column 'id' has floats") == warnings
-    caplog.clear()
-    assert str(number) in table_of(values, schemas, columns={"id": "text"})["id"][0].as_py()
-    assert not caplog.text
+    values = [avro(1, versions[0], fields(number)), avro(2, versions[1], fields(0.5))]
+    expected = [fields(one) | {"named": [("a", one)]} for one in cells]
+    assert check_cells(values[::order], rows, schemas, subjects) == expected[::order]
+
+
+@pytest.mark.parametrize("rows", [1, 150, 1000])
+@pytest.mark.parametrize("first", ["integer", "number"])
+def test_a_declared_json_number_does_not_round_an_integer(first, rows):
+    schemas = {
+        at: text_of("json", {"type": "object", "properties": {"id": {"type": kind}}})
+        for at, kind in enumerate((first, "number"), 1)
+    }
+    for number, as_cell in [(2**53 + 1, str), (2**60, float), (123456789012345680000, float)][
+        : 2 + (first == "number")
+    ]:
+        numbers = [1] * 101 + [number]
+        values = encoded(*({"id": one} for one in numbers), head=head_of(1)) + encoded({"id": 0.5}, head=head_of(2))
+        assert merged(pieces_of(values, rows, schemas))["id"].to_pylist() == list(map(as_cell, [*numbers, 0.5]))
 
 
 @pytest.mark.nightly
