@@ -1,23 +1,26 @@
-"""How far a partition is read when ranges end at times, and timestamps are out of order. Pure.
+"""How far a partition is read when a read has passed records that it leaves to a later one. Pure.
 
-Reading up to a time passes records that are too late. The offset to continue from is that of the first one. The records
-above it that were read are remembered in the offset's metadata, so that the next read neither misses nor repeats any.
+Reading up to a time passes records that are too late, and reading past an open transaction passes its records. The
+offset to continue from is that of the first one. The records above it that were read are remembered in the offset's
+metadata, so that the next read neither misses nor repeats any.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import filterfalse
 from typing import NamedTuple, Self
 
-from penstock.client.checks import invalid
+from penstock.client.checks import MAX_OFFSET, invalid
 from penstock.client.records import CommitPoint, Record
 
 _SEPARATOR = " penstock.read="
 
 
 class TimeMark(NamedTuple):
-    """The records of a partition that are below an offset and before a time."""
+    """The records of a partition that are between two offsets and before a time."""
 
     end: int
     until_ms: int
+    start: int = 0
 
 
 class Frontier(NamedTuple):
@@ -44,10 +47,15 @@ class Frontier(NamedTuple):
         """Return whether the record is one of these."""
         if record.offset < self.offset:
             return True
-        for end, until_ms in self.marks:  # noqa: SIM110 - this runs for each record, and `any` is slower
-            if record.offset < end and record.timestamp_ms < until_ms:
+        for end, until_ms, start in self.marks:
+            if start <= record.offset < end and record.timestamp_ms < until_ms:
                 return True
         return False
+
+    def near(self, records: list[Record]) -> Self:
+        """Return this frontier with only the marks that can have records of a batch that is not empty."""
+        first, last = records[0].offset, records[-1].offset
+        return self._replace(marks=tuple(one for one in self.marks if one.start <= last and first < one.end))
 
 
 def unmarked(point: CommitPoint) -> CommitPoint:
@@ -58,10 +66,12 @@ def unmarked(point: CommitPoint) -> CommitPoint:
 def marked(point: CommitPoint, marks: Iterable[TimeMark]) -> CommitPoint:
     """Return a saved offset with those of the marks that add something to it."""
     kept: list[TimeMark] = []
+    covered_ms: int | None = None  # up to the next mark's end, those that are kept have all before this time
     for mark in sorted(marks, reverse=True):
-        if mark.end > point.offset and (not kept or mark.until_ms > kept[-1].until_ms):
+        if mark.end > point.offset and (covered_ms is None or mark.until_ms > covered_ms):
             kept.append(mark)
-    text = " ".join(f"{end}@{until_ms}" for end, until_ms in kept)
+            covered_ms = covered_ms if mark.start else mark.until_ms
+    text = " ".join(f"{end}@{until_ms}" + (f"@{start}" if start else "") for end, until_ms, start in kept)
     return point._replace(metadata=f"{point.metadata}{_SEPARATOR}{text}") if kept else point
 
 
@@ -74,11 +84,18 @@ class PartitionProgress:
         self._first_left: CommitPoint | None = None
         """The first record that is left for a later read."""
         self._has_passed_it = False
+        self._stable: CommitPoint | None = None
+        self._runs: list[TimeMark] = []
+
+    def read_past(self, stable: CommitPoint, runs: Sequence[range]) -> None:
+        """Note that of the offsets from `stable` on only these runs are read. The range has no end with marks."""
+        until_ms = MAX_OFFSET if self._until is None else self._until.marks[0].until_ms
+        self._stable, self._runs = stable, [TimeMark(run.stop, until_ms, run.start) for run in runs]
 
     def taken(self, records: list[Record]) -> list[Record]:
         """Return those of the next records that belong to this read."""
-        if self._since.marks:
-            records = [one for one in records if not self._since.has(one)]
+        if self._since.marks and records:
+            records = list(filterfalse(self._since.near(records).has, records))
         if self._until is None:
             return records
         taken = list(filter(self._until.has, records))
@@ -91,9 +108,16 @@ class PartitionProgress:
 
     def at(self, position: CommitPoint) -> tuple[CommitPoint, list[TimeMark]]:
         """Return where to continue once the records below a position are handed out, and what is read above that."""
+        if self._stable is not None and position.offset > self._stable.offset:
+            point, marks = self.at(self._stable)
+            return point, marks + _below(position, self._runs)
         marks = list(self._since.marks)
         if self._until is None or self._first_left is None or position.offset <= self._first_left.offset:
             return position, marks
         if self._has_passed_it:
-            marks += [TimeMark(min(end, position.offset), until_ms) for end, until_ms in self._until.marks]
+            marks += _below(position, self._until.marks)
         return self._first_left, marks
+
+
+def _below(position: CommitPoint, marks: Iterable[TimeMark]) -> list[TimeMark]:
+    return [one._replace(end=min(one.end, position.offset)) for one in marks if one.start < position.offset]

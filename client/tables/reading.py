@@ -60,7 +60,8 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
     """Return the committed records of a topic as an Arrow table. See docs/tables.md for its columns.
 
     It reads up to the end that the topic has at the call, and blocks meanwhile. A record that cannot be decoded keeps
-    its bytes in `_raw`, and a warning counts such records. Another one says if an open transaction ends reading.
+    its bytes in `_raw`, and a warning counts such records. It waits up to 5 s for open transactions, and then reads
+    past them. Where that is impossible it raises RequestTimeoutError, after 15 s or the given `request_timeout_ms`.
 
     - `since`, `until`: the range, without the record at `until`. Each is "earliest", "latest", an offset, a datetime
       with a zone, a text like "-2h", "2026-01-31" or "-100", or a mapping from partitions to offsets. Times are
@@ -75,8 +76,9 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
     - `columns`: the types of some columns by their names, such as `{"price": "decimal(12,2)"}`. A type is "bool",
       "int64", "float64", "decimal(DIGITS,SCALE)", "date", "timestamp", "text", "bytes", or such an Arrow type. These
       columns are in every piece. Text is parsed. A value that does not fit is null, and its row has an `_error`.
-    - `on_deleted`: when records are deleted before they are read, raise OffsetOutOfRangeError ("error"), or "skip"
-      them with a warning. If a time as `since` may lie in records that were deleted earlier, there is only a warning.
+    - `on_deleted`: when retention or compaction deletes records before they are read, raise OffsetOutOfRangeError
+      ("error"), or "skip" them with a warning. If a time as `since` may lie in records that were deleted before the
+      call, there is only a warning.
     - `max_rows`, `max_bytes`: the size of a piece. The bytes are those of its table in memory, which may be up to
       half as large again, or as large as one row needs.
     - `request_timeout_ms`, `credentials`, `address_map`, `rack`: as for `Consumer`.
@@ -84,7 +86,7 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
     Raises RequestTimeoutError if nothing arrives for `request_timeout_ms`, InvalidSchemaError if a record's schema
     cannot be mapped to columns, the errors of `Consumer.poll`, and ImportError without the extra `tables`.
     """
-    with closing(read_pieces(bootstrap, topic, **options)) as pieces:
+    with closing(_pieces(bootstrap, topic, _checked(options), may_leave_rest=False)) as pieces:
         return concat_pieces(pieces)
 
 
@@ -95,13 +97,19 @@ def read_pieces(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions
     all records have schemas that were registered for the topic before reading began, unless JSON goes beyond what its
     schema declares, records have several message types of one Protobuf file, or a column of floats meets an integer
     that it would round.
+
+    With the `offsets` of a piece as `since`, what lies behind an open transaction is left to the next read.
     """
+    return _pieces(bootstrap, topic, _checked(options), may_leave_rest=True)
+
+
+def _checked(options: TableOptions) -> TableConfig:
     config = TableConfig(**options)
     check_libraries()
     from penstock.client.tables.rows import checked_columns  # noqa: PLC0415 - it imports pyarrow
 
     checked_columns(config)
-    return _pieces(bootstrap, topic, config)
+    return config
 
 
 def concat_pieces(pieces: "Iterable[TablePiece | pa.Table]") -> "pa.Table":
@@ -133,16 +141,18 @@ def check_libraries() -> None:
             raise MissingLibraryError(text, name=name)
 
 
-def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[TablePiece, None, None]:
+def _pieces(
+    bootstrap: Bootstrap, topic: str, config: TableConfig, *, may_leave_rest: bool
+) -> Generator[TablePiece, None, None]:
     from penstock.client.tables.key_versions import KeyMatcher  # noqa: PLC0415 - it imports the codecs
     from penstock.client.tables.merging import SourcedTable, TableSource  # noqa: PLC0415 - it imports pyarrow
     from penstock.client.tables.rows import TableBuilder  # noqa: PLC0415 - it imports pyarrow
 
     for scans_left in reversed(range(MAX_SCANS)):
-        with closing(TopicScan(bootstrap, topic, config)) as scan:
+        with closing(TopicScan(bootstrap, topic, config, may_leave_rest=may_leave_rest)) as scan:
             scan.open()
             if scans_left == MAX_SCANS - 1:
-                scan.warn_of_unread()
+                scan.check_start()
             subjects = scan.schema_ids()
             builder = TableBuilder(topic, config, subjects, scan.schema)
             chunks = scan.chunks()
@@ -152,6 +162,7 @@ def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[
                 chunks = chain([next(chunks)], chunks)  # the first chunk comes when all records are read
                 if scan.ends.may_lack_tombstones and scans_left:
                     continue
+                scan.check_compaction()
             lineage, numbers, offsets = scan.topic.lineage or NO_LINEAGE, count(), scan.starts
             for records, after in chunks:
                 if not records and builder.is_blank:
@@ -162,7 +173,8 @@ def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[
                     offsets = after if start == len(records) else offsets if config.latest else offsets | _after(rows)
                     sourced = SourcedTable(built.table, TableSource.of(builder, next(numbers), built))
                     yield TablePiece(built.table, scan.saved(offsets), scan.topic_id, lineage, _sourced=sourced)
-            scan.ends.warn(of_limits=config.latest)
+            if not config.latest:
+                scan.check_compaction()
             builder.warn_of_undecoded()
             return
 
@@ -176,5 +188,5 @@ def _learn_columns(builder: "TableBuilder", bootstrap: Bootstrap, topic: str, co
     """Show the builder the topic's last records, so that queries find their columns in an empty range too."""
     last = replace(config, since=BeforeEnd(SAMPLE_OFFSETS), until="latest", on_deleted="skip")
     with suppress(PenstockError), closing(TopicScan(bootstrap, topic, last)) as scan:  # the range itself is read
-        scan.open()
+        scan.open(awaits_transactions=False)
         builder.learn_from(next(scan.chunks())[0])

@@ -151,6 +151,11 @@ class ScannedTopic:
         return (self.lineage or NO_LINEAGE).ancestors
 
 
+def names_its_topic(point: CommitPoint) -> bool:
+    """Return whether an offset is one that `read_pieces` has handed out."""
+    return point.metadata.startswith(_PREFIX)
+
+
 def _lacks_too(own_gaps: Iterable[LineageGap], gap: LineageGap) -> bool:
     """Return whether a copy lacks all that another one lacks in `gap`.
 
@@ -161,7 +166,7 @@ def _lacks_too(own_gaps: Iterable[LineageGap], gap: LineageGap) -> bool:
 
 def _reached(point: CommitPoint) -> dict[bytes, _Progress]:
     """Return how far reading has got in each topic that an offset names. The topic that was read is the last."""
-    if not point.metadata.startswith(_PREFIX):
+    if not names_its_topic(point):
         return {}
     try:
         topics = TopicLineage.parse(point.metadata.removeprefix(_PREFIX)).ancestors

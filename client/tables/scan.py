@@ -2,12 +2,14 @@
 
 The end offsets are found when the scan opens, and move only if compaction passes them. Each chunk carries offsets that
 lie after its last record and before the next chunk's first one, so a scan that starts from them misses no record and
-repeats none. `saved` keeps that true for the records that a time as `until` has left out.
+repeats none. `saved` keeps that true for the records that were passed: those that are too late for a time as `until`,
+and those of open transactions.
 
 A "bound" is the `since` or `until` of the range: one position for all partitions, or a dict of offsets by partition.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+import logging
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from typing import Literal, TypeAlias
 
 from penstock.client.blocking.admin import Admin
@@ -16,20 +18,31 @@ from penstock.client.checks import MAX_OFFSET, invalid
 from penstock.client.clock import SystemClock, real_monotonic_s
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.unread import warn_of_deleted, warn_of_transactions
+from penstock.client.consumer.open_transactions import (
+    FIRST_WAIT_MS,
+    OpenTransactionError,
+    Tail,
+    WantedRange,
+    await_transactions,
+    read_past,
+)
+from penstock.client.consumer.unread import partition_names, warn_of_deleted
 from penstock.client.errors import OffsetOutOfRangeError, RequestTimeoutError, UnknownSchemaError, UnknownTopicError
-from penstock.client.records import BeforeEnd, CommitPoint, Record, Timestamp, TopicPartition
+from penstock.client.records import BeforeEnd, CommitPoint, Isolation, Record, Timestamp, TopicPartition
 from penstock.client.schemas.codec import SchemaText
 from penstock.client.schemas.registry import SchemaRegistryClient
 from penstock.client.tables.frontier import Frontier, PartitionProgress, TimeMark, marked, unmarked
 from penstock.client.tables.options import Bootstrap, ParsedBound, TableConfig
-from penstock.client.tables.saved_offsets import ScannedTopic
+from penstock.client.tables.saved_offsets import ScannedTopic, names_its_topic
 from penstock.protocol.reasons import Reason
 
 Offsets: TypeAlias = dict[int, CommitPoint]
 """By partition number: the next offset to read, with the leader epoch of the record before it, if known."""
 Chunk: TypeAlias = tuple[list[Record], Offsets]
 POLL_TIMEOUT_S = 0.2
+MAX_RUNS = 1_000
+"""The most runs of records that are read past an open transaction in a partition. Saved offsets remember each."""
+_LOG = logging.getLogger("penstock.client")
 
 
 def chunked(steps: Iterable[Chunk], starts: Offsets, config: TableConfig) -> Iterator[Chunk]:
@@ -72,6 +85,11 @@ def _unmarked(offsets: Offsets) -> Offsets:
     return {number: unmarked(point) for number, point in offsets.items()}
 
 
+def _with_marks(bound: ParsedBound) -> dict[int, Frontier]:
+    frontiers = {number: Frontier.of(point) for number, point in bound.items()} if isinstance(bound, dict) else {}
+    return {number: one for number, one in frontiers.items() if one.marks}
+
+
 def _progress(partition: int, since: ParsedBound, until: ParsedBound) -> PartitionProgress:
     start, stop = (
         Frontier.of(one[partition]) if isinstance(one, dict) and partition in one else Frontier()
@@ -85,6 +103,8 @@ def _progress(partition: int, since: ParsedBound, until: ParsedBound) -> Partiti
 class _ScanConsumer(Consumer):
     """A consumer with the few steps that a scan needs beyond the public ones. Each runs on the event loop."""
 
+    _tail_batches: AsyncGenerator[list[Record]] | None = None
+
     def described(self, topic: str) -> ScannedTopic:
         known = self._run(self._runtime.topic(topic))
         return ScannedTopic(topic, known.topic_id, len(known.partitions), known.lineage)
@@ -97,13 +117,17 @@ class _ScanConsumer(Consumer):
         return self.described(topic.name).lineage != topic.lineage
 
     def offsets_at(
-        self, partitions: Iterable[TopicPartition], at: ParsedBound, default: Literal["earliest", "latest"]
+        self,
+        partitions: Iterable[TopicPartition],
+        at: ParsedBound,
+        default: Literal["earliest", "latest"],
+        isolation: Isolation | None = None,
     ) -> Offsets:
         """Look up a bound. `default` is for the partitions that a mapping does not name."""
         if isinstance(at, CommitPoint):
             return {one.partition: at for one in partitions}
         given, fallback = (at, default) if isinstance(at, dict) else ({}, at)
-        looked_up = self._run(self._runtime.offsets(dict.fromkeys(partitions, fallback)))
+        looked_up = self._run(self._runtime.offsets(dict.fromkeys(partitions, fallback), isolation))
         return {one.partition: given.get(one.partition, CommitPoint(offset)) for one, offset in looked_up.items()}
 
     def begin(self, starts: Mapping[TopicPartition, CommitPoint]) -> None:
@@ -133,6 +157,30 @@ class _ScanConsumer(Consumer):
 
         return self._run(poll())
 
+    def await_transactions(
+        self, wanted: Mapping[TopicPartition, WantedRange], timeout_ms: int | None
+    ) -> dict[TopicPartition, Tail]:
+        return self._run(await_transactions(self, wanted, timeout_ms))
+
+    def read_past(
+        self, tails: Mapping[TopicPartition, Tail], reached: Mapping[TopicPartition, int]
+    ) -> Iterator[list[Record]]:
+        batches = read_past(self, tails, reached)
+
+        async def take() -> list[Record] | None:
+            return await anext(batches, None)
+
+        self._tail_batches = batches
+        while (records := self._run(take())) is not None:
+            yield records
+
+    async def _close(self, *, leave: bool, told: bool) -> None:
+        try:
+            if self._tail_batches is not None and not self._tail_batches.ag_running:
+                await self._tail_batches.aclose()
+        finally:
+            await super()._close(leave=leave, told=told)
+
     def schema(self, schema_id: int) -> SchemaText:
         return self._run(SchemaRegistryClient(self._runtime.session, self.config.request_timeout_ms).schema(schema_id))
 
@@ -140,7 +188,8 @@ class _ScanConsumer(Consumer):
 class TopicScan:
     """One pass over a range of a topic. Used from one thread."""
 
-    def __init__(self, bootstrap: Bootstrap, topic: str, config: TableConfig) -> None:
+    def __init__(self, bootstrap: Bootstrap, topic: str, config: TableConfig, *, may_leave_rest: bool = False) -> None:
+        """With `may_leave_rest`, a scan from offsets ends at an open transaction: the caller continues from there."""
         self.topic = ScannedTopic(topic, b"", 0, None)
         self.starts: Offsets = {}
         self.ends: EndOffsetTracker
@@ -149,9 +198,11 @@ class TopicScan:
         self._since, self._until = config.bounds(SystemClock().wall_ms())
         self._given = _unmarked(self._since) if isinstance(self._since, dict) else {}
         self._progress: dict[int, PartitionProgress] = {}
-        self._wanted_ends: dict[TopicPartition, int] = {}
-        """Where the range would end without open transactions."""
-        self._stable_ends: dict[TopicPartition, int] = {}
+        self.leaves_rest = (
+            may_leave_rest and isinstance(self._since, dict) and not isinstance(self._until, dict | CommitPoint)
+        )
+        """Whether the scan is one of a series, so that a later one reads what it cannot."""
+        self._tails: dict[TopicPartition, Tail] = {}
         self._consumer = _ScanConsumer(
             bootstrap,
             isolation="read_committed",
@@ -162,13 +213,16 @@ class TopicScan:
             address_map=config.address_map,
         )
 
-    def open(self) -> None:
-        """Connect, and find where each partition starts and ends. Raises PenstockError."""
+    def open(self, *, awaits_transactions: bool = True) -> None:
+        """Connect, and find where each partition starts and ends. Raises PenstockError.
+
+        Without `awaits_transactions`, the range ends at the first open one.
+        """
         self._consumer.open()
-        bounds = self._since, self._until
-        self._find_range(*bounds)
+        bounds, waits = (self._since, self._until), awaits_transactions and self._since != "latest"
+        self._find_range(*bounds, waits=waits)
         if self._consumer.has_been_promoted(self.topic):  # the range may include records that its source never had
-            self._find_range(*bounds)
+            self._find_range(*bounds, waits=waits)
 
     @property
     def topic_id(self) -> bytes:
@@ -181,19 +235,26 @@ class TopicScan:
         saved = self.topic.saved({number: point for number, (point, _) in reached.items()}, self._given)
         return saved | {number: marked(saved[number], marks) for number, (_, marks) in reached.items()}
 
-    def warn_of_unread(self) -> None:
-        """Log which records of the range the open scan cannot read. Raises PenstockError."""
-        starts = {one: self.starts[one.partition].offset for one in self._wanted_ends}
-        warn_of_transactions({one: max(starts[one], self._stable_ends[one]) for one in starts}, self._wanted_ends)
-        # A partition that saved offsets do not name was added later, so all its records belong to the range.
+    def check_start(self) -> None:
+        """Raise OffsetOutOfRangeError if the range begins in deleted records, and warn if it may."""
         is_time = isinstance(self._since, Timestamp)
-        if unsure := [one for one in starts if is_time or (self._given and one.partition not in self._given)]:
-            log_starts = self._consumer.offsets_at(unsure, "earliest", "earliest")
-            warn_of_deleted(
-                {one: starts[one] for one in unsure}, {one: log_starts[one.partition].offset for one in unsure}
-            )
+        # A partition that saved offsets do not name was added later, so all its records belong to the range.
+        unsure = [number for number in self.starts if is_time or (self._given and number not in self._given)]
+        starts = {TopicPartition(self._topic, number): self.starts[number].offset for number in unsure}
+        is_saved = not is_time and all(map(names_its_topic, self._given.values()))
+        if is_saved and self._config.on_deleted == "error" and (cut := [one for one in starts if starts[one]]):
+            text = f"the saved offsets lack {partition_names(cut)}, whose first records are deleted"
+            raise OffsetOutOfRangeError(Reason.OFFSET_BELOW_START, f"{text}. To go on without them: on_deleted='skip'")
+        if starts:
+            warn_of_deleted(starts, self._consumer.earliest_offsets(starts))
 
-    def _find_range(self, since: ParsedBound, until: ParsedBound) -> None:
+    def check_compaction(self) -> None:
+        """Raise OffsetOutOfRangeError if compaction may have removed records of the range before they were read."""
+        if (doubts := self.ends.doubts()) and self._config.on_deleted == "error" and not self.leaves_rest:
+            raise OffsetOutOfRangeError(Reason.OFFSET_BELOW_START, f"{'; '.join(doubts)}. Read again")
+        self.ends.warn(of_limits=self._config.latest)
+
+    def _find_range(self, since: ParsedBound, until: ParsedBound, *, waits: bool) -> None:
         consumer, bounds = self._consumer, (since, until)
         self.topic = consumer.described(self._topic)
         self._since, self._until = (self._resolved(one) if isinstance(one, dict) else one for one in bounds)
@@ -205,36 +266,63 @@ class TopicScan:
         # The latest values are also chosen among the records that were read before: these may replace a late one.
         read = self._since if self._config.latest else since
         self._progress = {one.partition: _progress(one.partition, read, until) for one in partitions}
-        # Timestamps may be out of order, so a scan with a time as `until` must read to the end.
-        stops = consumer.offsets_at(
-            partitions, "latest" if isinstance(self._until, Timestamp) else self._until, "latest"
-        )
-        if isinstance(until, dict):
-            marks = {number: Frontier.of(point) for number, point in until.items()}
-            stops |= {number: CommitPoint(one.end) for number, one in marks.items() if one.marks}
-        self._stable_ends = consumer.end_offsets(partitions)
-        self._wanted_ends = {
-            one: min(end, stops[one.partition].offset) if self._ends_at_offset(one) else end
-            for one, end in log_ends.items()
+        stops, stable = self._stops(partitions, until), consumer.end_offsets(partitions, "read_committed")
+        wanted = {one: min(end, stops.get(one, end)) for one, end in log_ends.items()}
+        unstable = {
+            one: end for one, end in wanted.items() if end > max(stable[one], self.starts[one.partition].offset)
         }
-        ends = {one: min(end, stops[one.partition].offset) for one, end in self._stable_ends.items()}
+        self._tails = {}
+        if unstable and waits:
+            self._await_transactions(unstable, until)
+            stable = consumer.end_offsets(partitions, "read_committed") | {
+                one: tail.stable for one, tail in self._tails.items()
+            }
+        ends = {one: min(end, stops.get(one, end)) for one, end in stable.items()}
         ends = {one: end for one, end in ends.items() if self.starts[one.partition].offset < end}
-        limits = {one: stops[one.partition].offset for one in ends if self._has_named_end(one)}
+        limits = {one: stops.get(one, end) for one, end in ends.items() if self._has_named_end(one)}
         self.ends = consumer.track(ends, limits, self._until)
+
+    def _stops(self, partitions: list[TopicPartition], until: ParsedBound) -> dict[TopicPartition, int]:
+        """Return the offsets that `until` names. A time names none: timestamps may be out of order."""
+        named = [one for one in partitions if self._has_named_end(one) and not isinstance(until, Timestamp)]
+        points = self._consumer.offsets_at(named, self._until, "latest", "read_uncommitted")
+        ends = {number: one.end for number, one in _with_marks(until).items()}
+        return {one: ends.get(one.partition, points[one.partition].offset) for one in named}
+
+    def _await_transactions(self, ends: Mapping[TopicPartition, int], until: ParsedBound) -> None:
+        """Find the tails, and move the starts with the logs. Raises OpenTransactionError."""
+        consumer, since = self._consumer, self._since
+        firsts = consumer.offsets_at(ends, since, "earliest", "read_uncommitted")
+        since_time, until_time = (one if isinstance(one, Timestamp) else None for one in (since, until))
+        wanted = {}
+        for one, end in ends.items():
+            is_named = self._has_named_end(one)
+            # Who gives offsets may take the next ones from the rows, and would then skip the transaction.
+            must_stop = isinstance(since, dict | CommitPoint) and not is_named
+            max_runs = 0 if must_stop or self.leaves_rest or _with_marks(until) else MAX_RUNS
+            wanted[one] = WantedRange(
+                range(firsts[one.partition].offset, end), since_time, until_time, is_named, max_runs
+            )
+        timeout_ms = FIRST_WAIT_MS if self.leaves_rest else self._config.request_timeout_ms
+        self._tails = consumer.await_transactions(wanted, timeout_ms)
+        if blocked := [one for one, tail in self._tails.items() if tail.is_blocked]:
+            if not self.leaves_rest:
+                raise OpenTransactionError.of(blocked)
+            _LOG.warning("an open transaction leaves records of %s to the next read", partition_names(blocked))
+        self.starts = consumer.offsets_at(self._partitions(), since, "earliest")
+        if isinstance(since, BeforeEnd):  # it counts from the end up to which a partition is read
+            self.starts |= {one.partition: firsts[one.partition] for one, tail in self._tails.items() if tail.runs}
 
     def _resolved(self, offsets: Offsets) -> Offsets:
         for number, point in offsets.items():
             if Frontier.of(point).marks and not self.topic.is_source_of(unmarked(point)):
                 text = (
-                    f"{self._topic}-{number}: the offset is of another topic, in which a read up to a time has also "
+                    f"{self._topic}-{number}: the offset is of another topic, in which a read has also "
                     "taken records above it. Pass plain numbers once, and drop the rows whose _partition and _offset "
                     "you have: {p: o[0] for p, o in offsets.items()}"
                 )
                 raise OffsetOutOfRangeError(Reason.OFFSET_ABOVE_END, text)
         return self.topic.resolved(_unmarked(offsets))
-
-    def _ends_at_offset(self, partition: TopicPartition) -> bool:
-        return self._has_named_end(partition) and not isinstance(self._until, Timestamp | BeforeEnd)
 
     def _has_named_end(self, partition: TopicPartition) -> bool:
         return partition.partition in self._until if isinstance(self._until, dict) else self._until != "latest"
@@ -260,12 +348,29 @@ class TopicScan:
 
     def chunks(self) -> Iterator[Chunk]:
         """Yield the records of the range. The last chunk has the offsets of its ends."""
-        return chunked(self._steps(), self.starts, self._config)
+        return chunked(self._steps_past_transactions() if self._tails else self._steps(), self.starts, self._config)
+
+    def _steps_past_transactions(self) -> Iterator[Chunk]:
+        reached = dict(self.starts)
+        for records, after in self._steps():
+            reached |= after
+            yield records, after
+        for one, tail in self._tails.items():
+            if not tail.is_blocked:
+                self._progress[one.partition].read_past(reached[one.partition], tail.runs)
+        for records in self._consumer.read_past(self._tails, self.ends.offsets):
+            last = records[-1]
+            after = {last.partition: CommitPoint(last.offset + 1, last.leader_epoch)}
+            yield self._progress[last.partition].taken(records), after
+        self._check_topic()
+
+    def _check_topic(self) -> None:
+        if self._consumer.topic_id(self._topic) != self.topic_id:
+            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {self._topic!r} was deleted while it was read")
 
     def _steps(self) -> Iterator[Chunk]:
         self._consumer.begin({one: self.starts[one.partition] for one in self.ends.offsets})
-        if self._consumer.topic_id(self._topic) != self.topic_id:
-            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {self._topic!r} was deleted while it was read")
+        self._check_topic()
         unread = dict.fromkeys(self.ends.offsets)
         for batch in self._batches():
             partition = TopicPartition(batch.topic, batch.partition)

@@ -398,7 +398,7 @@ def test_a_backup_of_an_older_node_catches_up_with_compaction():
 
 
 async def consume_misses_a_tombstone(s):
-    """Return the keys that `consume --exit-at-end` prints, and its warnings."""
+    """Return the keys that `consume --exit-at-end` prints, its warnings, and whether it reports success."""
     await s.delete_a_key([EXPOSED])
     poll, printed, log = Consumer.poll, [], mock.Mock()
 
@@ -414,13 +414,17 @@ async def consume_misses_a_tombstone(s):
     options = {"prefetch_bytes": WINDOW_BYTES, "max_response_bytes": WINDOW_BYTES}
     options |= {"request_timeout_ms": 10_000, "address_map": None, "isolation": "read_committed"}
     job = consume.StandaloneConsumeJob("", (STATE,), (), "earliest", None, True, None, options)  # noqa: FBT003  a row
-    await consume.read_topics(job, printed.extend)
-    return [record.key for record in printed], [text % names for (text, names), _ in log.warning.call_args_list]
+    is_whole = await consume.read_topics(job, printed.extend)
+    return (
+        [record.key for record in printed],
+        [text % names for (text, names), _ in log.warning.call_args_list],
+        is_whole,
+    )
 
 
 def test_rule_110_a_reader_that_has_missed_a_tombstone_warns():
     warning = "deleted keys may have values: compaction may have removed tombstones before they were read in state-0"
-    assert outcome_of(consume_misses_a_tombstone) == ([DELETED, *KEPT], [warning])
+    assert outcome_of(consume_misses_a_tombstone) == ([DELETED, *KEPT], [warning], False)
 
 
 # ---- mutants

@@ -1,14 +1,15 @@
-"""`penstock consume`: prints records to standard output until it is stopped."""
+"""`penstock consume`: prints records to standard output, up to an end or until it is stopped."""
 
 import asyncio
 import os
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, Literal, cast
+from typing import Annotated, Any, Literal, TypeAlias, cast
 
 import typer
 
@@ -20,11 +21,12 @@ from penstock.client import (
     RequestTimeoutError,
     Timestamp,
     TopicPartition,
+    UnknownTopicError,
 )
-from penstock.client.cli.common.output import EXIT_OK, OutputError
+from penstock.client.cli.common.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_UNHEALTHY, OutputError, say
 from penstock.client.cli.common.times import offsets_at, place_option
+from penstock.client.cli.records.consume_ends import await_shared, log_ends, report_blocked
 from penstock.client.cli.records.consume_queue import QueueConsumeJob, work_off
-from penstock.client.cli.records.consume_range import remark_on_late_records
 from penstock.client.cli.records.formatters import (
     CSV_COLUMNS,
     TSV_COLUMNS,
@@ -41,9 +43,18 @@ from penstock.client.cli.records.formatters import (
 from penstock.client.cli.records.lines import PropertyError
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.consumer.end_offsets import EndOffsetTracker
+from penstock.client.consumer.open_transactions import (
+    MAX_RUNS,
+    Tail,
+    WantedRange,
+    await_transactions,
+    in_time,
+    read_past,
+)
 from penstock.client.consumer.options import ConsumerOptions
-from penstock.client.consumer.unread import warn_of_deleted, warn_of_transactions
+from penstock.client.consumer.unread import warn_of_deleted
 from penstock.client.places import PLACES, Place
+from penstock.client.records import BeforeEnd, Isolation
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 
@@ -67,17 +78,18 @@ class GroupConsumeJob:
     exit_at_end: bool
     max_records: int | None
     options: ConsumerOptions
+    transaction_wait_ms: int | None = None
 
 
-async def read_in_group(job: GroupConsumeJob, write: Callable[[Sequence[Record]], None]) -> None:
-    """Read until done or cancelled, commit what was written, and leave the group.
+async def read_in_group(job: GroupConsumeJob, write: Callable[[Sequence[Record]], None]) -> bool:
+    """Read until done or cancelled, commit what was written, and leave the group. Return whether nothing is missing.
 
     If writing fails, only the records that were written before are committed: the consumer commits records that it has
     moved past, and it does not poll again.
     """
     task = cast("asyncio.Task[None]", asyncio.current_task())
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    ends = await _ends(job) if job.exit_at_end else None
+    ends, blocked = await _ends(job) if job.exit_at_end else (None, {})
     options: ConsumerOptions = {
         **job.options,
         "group": job.group,
@@ -89,24 +101,27 @@ async def read_in_group(job: GroupConsumeJob, write: Callable[[Sequence[Record]]
     }
     async with Consumer(job.servers, **options) as consumer:
         try:
-            await _follow_group(job, consumer, ends, write)
+            is_whole = await _follow_group(job, consumer, ends, blocked, write)
         except asyncio.CancelledError:
             await _commit(job, consumer)
             raise
         except OffsetOutOfRangeError as error:
             raise _with_remedy(job, error) from error
         await _commit(job, consumer)
+    return is_whole
 
 
 async def _follow_group(
     job: GroupConsumeJob,
     consumer: Consumer,
     ends: Mapping[TopicPartition, int] | None,
+    blocked: Mapping[TopicPartition, int],
     write: Callable[[Sequence[Record]], None],
-) -> None:
+) -> bool:
     records_left, has_joined = job.max_records, False
     tracker = EndOffsetTracker.of(consumer)
     await tracker.add(ends or {})
+    topic_ids = {} if ends is None else {topic: _topic_id(consumer, topic) for topic in job.topics}
     join_deadline = asyncio.get_running_loop().time() + job.options["request_timeout_ms"] / 1000
     while records_left != 0 and (ends is None or not await _at_end(consumer, tracker)):
         records = await consumer.poll(
@@ -114,6 +129,9 @@ async def _follow_group(
         )
         if records:
             write(records)
+        for topic, topic_id in topic_ids.items():
+            if _topic_id(consumer, topic) != topic_id:  # a group only takes its partitions away
+                raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {topic!r} was deleted while it was read")
         has_joined = has_joined or _has_joined(consumer)
         if not has_joined and asyncio.get_running_loop().time() > join_deadline:
             text = f"cannot join group {job.group!r} within {job.options['request_timeout_ms']} ms"
@@ -121,6 +139,13 @@ async def _follow_group(
         if records_left is not None:
             records_left -= len(records)
     tracker.warn()
+    held_back = [one for one in consumer.assignment() if consumer.position(one) < blocked.get(one, 0)]
+    return (records_left == 0 or not report_blocked(held_back)) and not tracker.doubts()
+
+
+def _topic_id(consumer: Consumer, topic: str) -> bytes | None:
+    """Return the present id of a topic, or None if it is deleted. `Consumer.topic_id` keeps the last one."""
+    return consumer._runtime.topic_id(topic)  # noqa: SLF001 - it is hidden only from applications
 
 
 def _has_joined(consumer: Consumer) -> bool:
@@ -142,14 +167,15 @@ def _with_remedy(job: GroupConsumeJob, error: OffsetOutOfRangeError) -> OffsetOu
     return OffsetOutOfRangeError(error.reason, f"{error.message}; {remedy}", error.metadata)
 
 
-async def _ends(job: GroupConsumeJob) -> dict[TopicPartition, int]:
-    """Return the end offsets of the topics, before the consumer joins the group."""
-    options = job.options
+async def _ends(job: GroupConsumeJob) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
+    """Return the end offsets of the topics, and the result of `await_shared`, before the consumer joins the group."""
+    options, blocked = job.options, {}
     async with Admin(
         job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
     ) as admin:
-        offsets = [one for topic in job.topics for one in await admin.list_offsets(topic)]
-    return {TopicPartition(one.topic, one.partition): one.offset for one in offsets}
+        if options["isolation"] == "read_committed":
+            blocked = await await_shared(admin, Consumer(job.servers, **options), job.topics, job.transaction_wait_ms)
+        return await log_ends(admin, job.topics, options["isolation"]), blocked
 
 
 async def _at_end(consumer: Consumer, ends: EndOffsetTracker) -> bool:
@@ -173,86 +199,131 @@ class StandaloneConsumeJob:
     """The partitions to read if there is a single topic. Empty means all."""
     start: Place
     until: Place | None
-    """The first record that is not read. An offset may be ahead of the log: then reading waits for it."""
+    """A time, or the first offset that is not read. That may be ahead of the log: then reading waits for it."""
     exit_at_end: bool
     max_records: int | None
     options: ConsumerOptions
+    transaction_wait_ms: int | None = None
+
+    @property
+    def has_range(self) -> bool:
+        """Whether reading ends at some place of the log."""
+        return self.exit_at_end or self.until is not None
+
+    @property
+    def times(self) -> tuple[Timestamp | None, Timestamp | None]:
+        """The times between which the records of a range lie."""
+        since = self.start if isinstance(self.start, Timestamp) and self.has_range else None
+        return since, self.until if isinstance(self.until, Timestamp) else None
 
 
-async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Record]], None]) -> None:
-    """Read until done or cancelled. Raises OffsetOutOfRangeError if the log does not have the offset to start at."""
+class _RecordLimit:
+    """Passes records on until `--max-records` is reached."""
+
+    def __init__(self, write: Callable[[Sequence[Record]], None], max_records: int | None) -> None:
+        self._write = write
+        self.left = max_records
+
+    def write(self, records: Sequence[Record]) -> None:
+        if self.left is not None:
+            records = records[: self.left]
+            self.left -= len(records)
+        if records:
+            self._write(records)
+
+
+async def read_topics(job: StandaloneConsumeJob, write: Callable[[Sequence[Record]], None]) -> bool:
+    """Read until done or cancelled, and return whether nothing is missing.
+
+    Raises OffsetOutOfRangeError if the log does not have the offset to start at.
+    """
     task = cast("asyncio.Task[None]", asyncio.current_task())
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    options = job.options
+    options, output = job.options, _RecordLimit(write, job.max_records)
     async with Admin(
         job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
     ) as admin:
-        starts = await _find(admin, job, job.start)
-        if isinstance(job.start, int):
-            _check_in_log(starts, await _find(admin, job, "earliest"), await _find(admin, job, "latest"))
-        limits = None if job.until is None or job.until == "latest" else await _find(admin, job, job.until)
-        stops = await _find(admin, job, "latest") if job.exit_at_end or job.until == "latest" else limits
-        log_ends = await _warn_of_unread(admin, job, starts, stops)
+        # A time names no offset to stop at: timestamps may be out of order, so all records are looked at.
+        until = None if job.until == "latest" or isinstance(job.until, Timestamp) else job.until
+        limits = {} if until is None else await _find(admin, job, until, "read_uncommitted")
+        tails = await _await_transactions(admin, job, limits)
+        starts = await _starts(admin, job, tails)
+        stops = await _stops(admin, job, limits, tails) if job.has_range else None
     async with Consumer(job.servers, **job.options) as consumer:
         ends = None
         if stops is not None:
-            ends = EndOffsetTracker.of(consumer)
-            time = job.until if isinstance(job.until, Timestamp) else None
-            await ends.add({partition: stops[partition] for partition in starts}, limits, time)
+            ends, time = EndOffsetTracker.of(consumer), job.times[1]
+            await ends.add({one: stops[one] for one in starts}, limits if time is None else stops, time)
         await consumer.assign(starts)
-        await _follow_topics(job, consumer, ends, write)
-        is_at_end = ends is not None and all(consumer.position(one) >= end for one, end in ends.offsets.items())
-    if ends is not None and is_at_end and isinstance(job.until, Timestamp):
-        unread = {one: range(max(end, starts[one]), log_ends[one]) for one, end in ends.offsets.items()}
-        since = job.start if isinstance(job.start, Timestamp) else None
-        await remark_on_late_records(job.servers, job.options, unread, (since, job.until))
+        await _follow_topics(job, consumer, ends, output)
+    if ends is None:
+        return True
+    async with aclosing(read_past(consumer, tails, ends.offsets)) as batches:
+        while output.left != 0 and (records := await anext(batches, None)) is not None:
+            output.write(records)
+    ends.warn()
+    blocked = [one for one, tail in tails.items() if tail.is_blocked]
+    return (output.left == 0 or not report_blocked(blocked)) and not ends.doubts()
 
 
-async def _warn_of_unread(
-    admin: Admin,
-    job: StandaloneConsumeJob,
-    starts: Mapping[TopicPartition, int],
-    stops: Mapping[TopicPartition, int] | None,
-) -> dict[TopicPartition, int]:
-    """Warn of the records that the range will lack. If it has stops, return the ends that can be read now."""
-    if isinstance(job.start, Timestamp):
-        warn_of_deleted(starts, await _find(admin, job, "earliest"))
-    if stops is None:
+async def _await_transactions(
+    admin: Admin, job: StandaloneConsumeJob, limits: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, Tail]:
+    """Wait for the transactions that are open within the range, and return the tails of those that stay open."""
+    if not job.has_range or job.start == "latest" or job.options["isolation"] != "read_committed":
         return {}
-    if job.options["isolation"] != "read_committed":
-        return await _find(admin, job, "latest") if isinstance(job.until, Timestamp) else {}
-    written = await _find(admin, replace(job, options={"isolation": "read_uncommitted"}), "latest")
-    stable = await _find(admin, job, "latest")
-    if isinstance(job.until, int):  # without --exit-at-end, reading waits for this offset
-        written = {one: min(end, job.until) for one, end in written.items() if job.exit_at_end}
-    warn_of_transactions(
-        {one: max(start, stable[one]) for one, start in starts.items()},
-        {one: written[one] for one in starts if one in written},
-    )
-    return stable
+    written, stable = await _find(admin, job, "latest", "read_uncommitted"), await _find(admin, job, "latest")
+    ends = {one: min(end, limits.get(one, end)) for one, end in written.items() if one in stable}
+    if _waits_for_offset(job):
+        ends = {one: end for one, end in ends.items() if end == job.until}
+    if not (ends := {one: end for one, end in ends.items() if stable[one] < end}):
+        return {}
+    firsts, is_named = await _find(admin, job, job.start, "read_uncommitted"), job.until not in {None, "latest"}
+    # Who gives an offset may take the next one from the output, and would then skip the transaction.
+    max_runs = 0 if isinstance(job.start, int) and not is_named else MAX_RUNS
+    wanted = {one: WantedRange(range(firsts[one], end), *job.times, is_named, max_runs) for one, end in ends.items()}
+    wanted = {one: each for one, each in wanted.items() if each.offsets}
+    return await await_transactions(Consumer(job.servers, **job.options), wanted, job.transaction_wait_ms)
+
+
+def _waits_for_offset(job: StandaloneConsumeJob) -> bool:
+    return isinstance(job.until, int) and not job.exit_at_end
+
+
+async def _starts(
+    admin: Admin, job: StandaloneConsumeJob, tails: Mapping[TopicPartition, Tail]
+) -> dict[TopicPartition, int]:
+    starts = await _find(admin, job, job.start)
+    if isinstance(job.start, int):
+        _check_in_log(
+            starts, await _find(admin, job, "earliest"), await _find(admin, job, "latest", "read_uncommitted")
+        )
+    elif isinstance(job.start, Timestamp):
+        warn_of_deleted(starts, await _find(admin, job, "earliest"))
+    elif isinstance(job.start, BeforeEnd):  # it counts from the end up to which a partition is read
+        starts |= {one: tail.wanted.offsets.start for one, tail in tails.items() if tail.runs}
+    return starts
+
+
+async def _stops(
+    admin: Admin, job: StandaloneConsumeJob, limits: Mapping[TopicPartition, int], tails: Mapping[TopicPartition, Tail]
+) -> dict[TopicPartition, int]:
+    stops = dict(limits) if _waits_for_offset(job) else await _find(admin, job, "latest")
+    return stops | {one: tail.stable for one, tail in tails.items()}
 
 
 async def _follow_topics(
-    job: StandaloneConsumeJob,
-    consumer: Consumer,
-    ends: EndOffsetTracker | None,
-    write: Callable[[Sequence[Record]], None],
+    job: StandaloneConsumeJob, consumer: Consumer, ends: EndOffsetTracker | None, output: _RecordLimit
 ) -> None:
-    records_left = job.max_records
     is_at_end = ends is not None and await _is_at_end(consumer, ends)
-    while records_left != 0 and not is_at_end:
-        records = await consumer.poll(
-            POLL_RECORDS if records_left is None else min(records_left, POLL_RECORDS), POLL_TIMEOUT_S
-        )
+    while output.left != 0 and not is_at_end:
+        count = POLL_RECORDS if output.left is None or any(job.times) else min(output.left, POLL_RECORDS)
+        records = await consumer.poll(count, POLL_TIMEOUT_S)
         if ends is not None:
             is_at_end = await _is_at_end(consumer, ends)
+            records = in_time(records, *job.times)
             records = [one for one in records if one.offset < ends.offsets[TopicPartition(one.topic, one.partition)]]
-        if records:
-            write(records)
-        if records_left is not None:
-            records_left -= len(records)
-    if ends is not None:
-        ends.warn()
+        output.write(records)
 
 
 async def _is_at_end(consumer: Consumer, ends: EndOffsetTracker) -> bool:
@@ -262,9 +333,11 @@ async def _is_at_end(consumer: Consumer, ends: EndOffsetTracker) -> bool:
     return len(done) == len(ends.offsets)
 
 
-async def _find(admin: Admin, job: StandaloneConsumeJob, position: Place) -> dict[TopicPartition, int]:
+async def _find(
+    admin: Admin, job: StandaloneConsumeJob, position: Place, isolation: Isolation | None = None
+) -> dict[TopicPartition, int]:
     """Return the offset of a position, such as "earliest" or a time, in each partition that is read."""
-    isolation = job.options["isolation"]
+    isolation = isolation or job.options["isolation"]
     return {
         TopicPartition(topic, partition): offset
         for topic in job.topics
@@ -288,6 +361,9 @@ def _check_in_log(
 
 # ---- The command and its options.
 
+ConsumeJob: TypeAlias = StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob
+EXIT_OUTPUT_CLOSED = 141
+"""What a shell reports of a program that SIGPIPE has ended."""
 _ISOLATIONS = ("read_uncommitted", "read_committed")
 _FORMATTERS: Mapping[Format | None, Callable[[BytesEncoding], Formatter]] = {
     Format.JSON: json_formatter,
@@ -334,7 +410,9 @@ def consume(  # noqa: PLR0913  the options of the command
     from_beginning: Annotated[bool, typer.Option("--from-beginning", help="Start at the first record.")] = False,
     offset: Annotated[
         str | None,
-        typer.Option(metavar="WHERE", help=f"Where to start: {PLACES}. Default: latest; with --until earliest."),
+        typer.Option(
+            metavar="WHERE", help=f"Where to start: {PLACES}. Default: latest; with --until or --exit-at-end earliest."
+        ),
     ] = None,
     until: Annotated[
         str | None,
@@ -375,9 +453,11 @@ def consume(  # noqa: PLR0913  the options of the command
         bool, typer.Option("--defaults", help="As --decode, also with Protobuf's fields that have their default.")
     ] = False,
     isolation: Annotated[
-        str | None,
-        typer.Option("--isolation", "--isolation-level", help="read_uncommitted (the default) or read_committed."),
-    ] = None,
+        str,
+        typer.Option(
+            "--isolation", "--isolation-level", help="With read_uncommitted, also open and aborted transactions."
+        ),
+    ] = "read_committed",
     rack: Annotated[
         str | None, typer.Option("--rack", "--client-rack", help="Read from replicas in this rack where there are any.")
     ] = None,
@@ -397,12 +477,12 @@ def consume(  # noqa: PLR0913  the options of the command
         typer.Option(metavar="NAME=TYPE", help="With --output: the type of a column, as in price=float64. Repeatable."),
     ] = None,
 ) -> int:
-    """Print the records of topics until stopped by Ctrl-C.
+    """Print the committed records of topics, up to an end or until stopped by Ctrl-C.
 
     \b
     Examples:
       penstock consume orders --from-beginning --property print.key=true
-      penstock consume orders --from-beginning --exit-at-end --format json
+      penstock consume orders --exit-at-end --format json
       penstock consume orders --offset -100 --exit-at-end --format csv
       penstock consume orders --offset 2026-01-31 --until 2026-02-01
       penstock consume orders --group billing --from-beginning
@@ -411,7 +491,6 @@ def consume(  # noqa: PLR0913  the options of the command
       penstock consume orders --offset -1d --output orders.parquet
     """
     topics = tuple(dict.fromkeys([*(names or ()), *(topic or ())]))
-    isolation = isolation if isolation is not None else "read_uncommitted" if file is None else "read_committed"
     _check_reading(topics, isolation, partition)
     has_range = bool(partition) or offset is not None or until is not None
     _check_sharing(group, queue, commit, has_range=has_range, from_beginning=from_beginning)
@@ -444,24 +523,22 @@ def consume(  # noqa: PLR0913  the options of the command
         options["key_schema"] = options["value_schema"] = ShownSchema(defaults=defaults)
         decoding = in_json if settings.format in {Format.JSON, Format.JSONL} else in_text
         formatter = decoding(formatter, defaults=defaults)
-    servers = settings.servers()
-    job: StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob
+    servers, wait_ms = settings.servers(), None if settings.timeout is None else timeout_ms
+    job: ConsumeJob
     if queue is not None:
-        job = QueueConsumeJob(servers, queue, topics, exit_at_end, max_records, options)
+        job = QueueConsumeJob(servers, queue, topics, exit_at_end, max_records, options, wait_ms)
     elif group is not None:
-        begin: Literal["earliest", "latest"] = "earliest" if from_beginning else "latest"
-        job = GroupConsumeJob(
-            servers, group, topics, begin, commit is OffsetCommitMode.AUTO, exit_at_end, max_records, options
-        )
+        begin: Literal["earliest", "latest"] = "earliest" if from_beginning or exit_at_end else "latest"
+        commits = commit is OffsetCommitMode.AUTO
+        job = GroupConsumeJob(servers, group, topics, begin, commits, exit_at_end, max_records, options, wait_ms)
     else:
+        from_beginning |= exit_at_end and offset is None
         start, stop = _range(offset, until, partition, from_beginning=from_beginning)
         job = StandaloneConsumeJob(
-            servers, topics, tuple(partition or ()), start, stop, exit_at_end, max_records, options
+            servers, topics, tuple(partition or ()), start, stop, exit_at_end, max_records, options, wait_ms
         )
-    output = _RecordPrinter(formatter)
-    if settings.format in _HEADER_LINES:
-        output.write(_HEADER_LINES[settings.format])
-    return _run_until_stopped(_read_checked(settings, job, output))
+    has_end = exit_at_end or until is not None or max_records is not None
+    return _run(settings, job, _RecordPrinter(formatter), has_end=has_end)
 
 
 def _column_types(texts: Sequence[str]) -> dict[str, str]:
@@ -563,24 +640,25 @@ class _RecordPrinter:
         self.write(b"".join(map(self._format, records)))
 
 
-def _run_until_stopped(reading: Coroutine[Any, Any, None]) -> int:
-    """Read to the end, until SIGINT or SIGTERM, or until the output is closed. All of these are a success."""
+def _run(settings: Settings, job: ConsumeJob, output: _RecordPrinter, *, has_end: bool) -> int:
+    """Read, and return the exit code. Only without an end is it a success if a signal or a closed output stops it."""
     try:
-        asyncio.run(reading)
+        if settings.format in _HEADER_LINES:
+            output.write(_HEADER_LINES[settings.format])
+        return EXIT_OK if asyncio.run(_read_checked(settings, job, output)) else EXIT_UNHEALTHY
     except (KeyboardInterrupt, asyncio.CancelledError):
-        return EXIT_OK
+        if has_end:
+            say("penstock: stopped before the end")
+        return EXIT_INTERRUPTED if has_end else EXIT_OK
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or Python reports an error at exit
-    return EXIT_OK
+        return EXIT_OUTPUT_CLOSED if has_end else EXIT_OK
 
 
-async def _read_checked(
-    settings: Settings, job: StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob, output: _RecordPrinter
-) -> None:
+async def _read_checked(settings: Settings, job: ConsumeJob, output: _RecordPrinter) -> bool:
     await settings.check_cluster()
     if isinstance(job, QueueConsumeJob):
-        await work_off(job, output.records)
-    elif isinstance(job, GroupConsumeJob):
-        await read_in_group(job, output.records)
-    else:
-        await read_topics(job, output.records)
+        return await work_off(job, output.records)
+    if isinstance(job, GroupConsumeJob):
+        return await read_in_group(job, output.records)
+    return await read_topics(job, output.records)

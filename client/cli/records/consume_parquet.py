@@ -9,8 +9,9 @@ from typing import Any
 
 import typer
 
-from penstock.client.cli.common.output import EXIT_OK, OutputError, show
+from penstock.client.cli.common.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_UNHEALTHY, OutputError, report, say, show
 from penstock.client.cli.settings import Format, Settings
+from penstock.client.consumer.open_transactions import OpenTransactionError
 from penstock.client.errors import InvalidRequestError
 from penstock.client.schemas.codec import MissingLibraryError
 from penstock.client.tables.options import TableOptions
@@ -23,7 +24,8 @@ def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions
         raise typer.BadParameter("must be a file whose name ends in .parquet", param_hint="--output")
     if settings.format not in {None, Format.TABLE, Format.JSON}:
         raise typer.BadParameter(f"--format {settings.format} cannot be used with --output")
-    options = {**options, "request_timeout_ms": int(settings.timeout_s * 1000), "address_map": settings.addresses}
+    timeout_ms = None if settings.timeout is None else int(settings.timeout * 1000)
+    options = {**options, "request_timeout_ms": timeout_ms, "address_map": settings.addresses}
     try:
         pieces = read_pieces(settings.servers(), topic, **options)
     except InvalidRequestError as error:
@@ -34,19 +36,31 @@ def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions
 
     asyncio.run(settings.check_cluster())
     counts = {"records": 0, "undecoded": 0}
-    previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    previous_handlers = {one: signal.signal(one, signal.default_int_handler) for one in _ending_signals()}
     try:
         with closing(pieces):
             write_parquet(_counted(pieces, counts, max_records), path)
     except KeyboardInterrupt:
-        raise OutputError(f"stopped: {path} was not written") from None
+        say(f"penstock: stopped: {path} was not written")
+        return EXIT_INTERRUPTED
+    except OpenTransactionError as error:
+        report(error, as_json=settings.is_json)
+        say(f"penstock: {path} was not written")
+        return EXIT_UNHEALTHY
     except OSError as error:
         raise OutputError(f"{path} cannot be written: {error.strerror or error}") from error
     finally:
-        signal.signal(signal.SIGTERM, previous_handler)
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)
     text = f"wrote {counts['records']:,} records to {path}; {counts['undecoded']:,} could not be decoded"
     show(settings, {"file": str(path), **counts}, text)
     return EXIT_OK
+
+
+def _ending_signals() -> list[signal.Signals]:
+    """Return the signals that would end the process before it has removed its temporary files."""
+    numbers = (getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name))
+    return [one for one in numbers if signal.getsignal(one) is not signal.SIG_IGN]
 
 
 def _counted(pieces: Iterable[TablePiece], counts: dict[str, int], max_records: int | None) -> Iterator[Any]:

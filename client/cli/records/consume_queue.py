@@ -9,7 +9,7 @@ import asyncio
 import os
 import signal
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -24,10 +24,9 @@ from penstock.client import (
     TopicPartition,
     UnknownQueueError,
 )
+from penstock.client.cli.records.consume_ends import await_shared, log_ends, report_blocked
 from penstock.client.consumer.options import ConsumerOptions
 from penstock.client.consumer.processing.options import MAX_TIMEOUT_MS
-from penstock.client.consumer.unread import warn_of_transactions
-from penstock.client.records import Isolation
 from penstock.client.tasks import end_tasks
 
 HELD_JOBS = 500
@@ -49,12 +48,11 @@ class QueueConsumeJob:
     """Stop when no job waits any more, other than delayed ones and those that they hold up."""
     max_records: int | None
     options: ConsumerOptions
+    transaction_wait_ms: int | None = None
 
 
-async def work_off(job: QueueConsumeJob, write: Callable[[Sequence[Record]], None]) -> None:
-    """Take jobs until done or cancelled. Raises what `write` raises."""
-    if job.max_records == 0:
-        return
+async def work_off(job: QueueConsumeJob, write: Callable[[Sequence[Record]], None]) -> bool:
+    """Take jobs until done or cancelled. Return whether it has got all that it was to. Raises what `write` raises."""
     task = cast("asyncio.Task[None]", asyncio.current_task())
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     worker, printed = f"{socket.gethostname()[:64]}-consume-{os.getpid()}", 0
@@ -87,15 +85,17 @@ async def work_off(job: QueueConsumeJob, write: Callable[[Sequence[Record]], Non
             raise error.failure.error from None
         finally:
             await end_tasks([watching])
-        if not watching.cancelled():
-            watching.result()
+        return watching.cancelled() or watching.result()
 
 
-async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> None:
-    """Wait until the queue reports no jobs. An idle worker is no proof: the queue may be starting or moving."""
+async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> bool:
+    """Wait until the queue reports no jobs. Return whether no open transaction holds any back.
+
+    An idle worker is no proof: the queue may be starting or moving.
+    """
     if not job.exit_at_end:
         await asyncio.Event().wait()
-    options, idle_checks = job.options, 0
+    options, idle_checks, blocked = job.options, 0, None
     async with Admin(
         job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
     ) as admin:
@@ -108,8 +108,12 @@ async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> N
                 continue
             unfinished = [one for one in queue.partitions if one.topic in job.topics and not _is_at_end(one)]
             idle_checks = idle_checks + 1 if all(_may_be_held_up(one, queue) for one in unfinished) else 0
-            if (not unfinished or idle_checks >= STILL_LOOKS) and await _knows_ends(queue, admin, job):
-                return
+            if not unfinished or idle_checks >= STILL_LOOKS:
+                if blocked is None:  # only once: a busy producer always has another transaction open
+                    blocked = await await_shared(admin, consumer, job.topics, job.transaction_wait_ms)
+                stable = await log_ends(admin, job.topics, "read_committed")
+                if _knows_ends(queue, stable):
+                    return not report_blocked([one for one, end in blocked.items() if stable.get(one, 0) < end])
 
 
 async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | None:
@@ -121,26 +125,10 @@ async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | N
     return queue if {one.topic for one in queue.partitions} >= set(job.topics) else None
 
 
-async def _knows_ends(queue: QueueDescription, admin: Admin, job: QueueConsumeJob) -> bool:
-    """Return whether the queue knows the leaders' current log ends. It counts jobs only up to the ends it knows.
-
-    If it does, this warns of the records that an open transaction holds back.
-    """
+def _knows_ends(queue: QueueDescription, ends: Mapping[TopicPartition, int]) -> bool:
+    """Return whether the queue knows the leaders' current log ends. It counts jobs only up to the ends it knows."""
     known_ends = {(one.topic, one.partition): one.end_offset or 0 for one in queue.partitions}
-    written = await _log_ends(admin, job, "read_uncommitted")
-    stable = await _log_ends(admin, job, "read_committed")
-    if any(known_ends.get(partition, 0) < end for partition, end in stable.items()):
-        return False
-    warn_of_transactions(stable, {partition: written.get(partition, 0) for partition in stable})
-    return True
-
-
-async def _log_ends(admin: Admin, job: QueueConsumeJob, isolation: Isolation) -> dict[TopicPartition, int]:
-    return {
-        TopicPartition(topic, one.partition): one.offset
-        for topic in job.topics
-        for one in await admin.list_offsets(topic, isolation=isolation)
-    }
+    return all(known_ends.get(partition, 0) >= end for partition, end in ends.items())
 
 
 def _is_idle(worker: str, queue: QueueDescription) -> bool:

@@ -341,7 +341,7 @@ async def test_where_consume_begins_and_ends(penstock: Penstock) -> None:
         ("--partition 0 --offset 3 --exit-at-end", b"3\n4\n"),
         ("--offset earliest --max-records 2", b"0\n1\n"),
         ("--offset latest --exit-at-end", b""),
-        ("--exit-at-end", b""),
+        ("--exit-at-end", b"0\n1\n2\n3\n4\n"),
         ("--offset @0 --max-messages 1", b"0\n"),
         ("--from-beginning --max-records 3 --exit-at-end", b"0\n1\n2\n"),
     ):

@@ -9,7 +9,6 @@ import sys
 import pyarrow.parquet as pq
 import pytest
 
-from penstock.client.blocking import Producer
 from penstock.client.cli import run
 from penstock.client.cli.records import consume_parquet
 from tests.client.tables.samples import send
@@ -47,27 +46,18 @@ def test_undecoded_records_are_counted_and_an_empty_range_is_a_file(consume, cap
     assert len(pq.read_table("t.parquet")) == 0
 
 
-@pytest.mark.parametrize("options", ["--output t.parquet", "--until latest --isolation read_committed"])
-def test_an_open_transaction_that_ends_reading_is_named(consume, penstock_broker, penstock_topic, caplog, options):
+def test_a_range_of_time_is_exact_in_text_too(penstock_broker, penstock_topic, capfd):
     at = penstock_broker.bootstrap
-    with Producer(at, transactional_id=penstock_topic) as other, other.transaction() as transaction:
-        transaction.send(penstock_topic, b"{}").result()
-        send(at, penstock_topic, range(5))
-        assert consume("--output t.parquet --partition 0 --until 3") == 0
-        assert "transaction" not in caplog.text
-        assert consume(options) == 0
-    assert f"an open transaction ends reading in {penstock_topic}-0, and 6 offsets" in caplog.text
-
-
-def test_text_says_what_it_lacks_of_a_range_of_time(penstock_broker, penstock_topic, capfd):
-    at = penstock_broker.bootstrap
-    line = ["consume", penstock_topic, "--bootstrap-server", at, "--offset", "@2000", "--until", "@5000"]
-    for seconds, remark in [((1, 2, 9), ""), ((3, 1, 4), "2 records of the range are missing")]:
-        for second in seconds:
-            send(at, penstock_topic, [second], timestamp_ms=second * 1000)
-        assert run(line) == 0
+    for second in (1, 2, 9, 3, 1, 5, 4):
+        send(at, penstock_topic, [second], timestamp_ms=second * 1000)
+    for options, expected in [
+        ("--until @5000", [2, 3, 4]),
+        ("--until @5000 --max-records 2", [2, 3]),
+        ("--exit-at-end", [2, 9, 3, 5, 4]),
+    ]:
+        assert run(["consume", penstock_topic, "--bootstrap-server", at, "--offset", "@2000", *options.split()]) == 0
         said = capfd.readouterr()
-        assert (said.out, remark in said.err, bool(said.err)) == ('{"n": 2}\n', True, bool(remark))
+        assert ([json.loads(line)["n"] for line in said.out.splitlines()], said.err) == (expected, "")
 
 
 def fill_the_disk():
@@ -76,7 +66,10 @@ def fill_the_disk():
 
 @pytest.mark.parametrize(
     ("fault", "text"),
-    [(lambda: signal.raise_signal(signal.SIGTERM), "t.parquet was not written"), (fill_the_disk, "No space left")],
+    [
+        (lambda: signal.raise_signal(signal.SIGTERM), "t.parquet was not written"),
+        (fill_the_disk, "No space left"),
+    ],
 )
 def test_a_run_that_ends_early_leaves_the_former_file(consume, tmp_path, monkeypatch, capfd, fault, text):
     def pieces(*arguments, read=consume_parquet.read_pieces, **options):
@@ -85,7 +78,7 @@ def test_a_run_that_ends_early_leaves_the_former_file(consume, tmp_path, monkeyp
 
     monkeypatch.setattr(consume_parquet, "read_pieces", pieces)
     (tmp_path / "t.parquet").write_text("former")
-    assert consume("--output t.parquet") == 1
+    assert consume("--output t.parquet") == (1 if fault is fill_the_disk else 130)
     assert text in capfd.readouterr().err
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"t.parquet": "former"}
 

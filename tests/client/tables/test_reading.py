@@ -86,19 +86,12 @@ def test_pieces_that_are_cut_for_their_memory_have_their_own_offsets(at, penstoc
 def test_only_committed_records_are_read(at, penstock_broker):
     topic = penstock_broker.new_topic()
     with Producer(at, transactional_id=topic) as producer:
-        with producer.transaction() as transaction:
-            transaction.send(topic, b'{"n": 1}')
-        with producer.transaction() as transaction:
-            transaction.send(topic, b'{"n": -1}').result()
-            transaction.abort()
-        with producer.transaction() as transaction:
-            transaction.send(topic, b'{"n": 2}').result()
-            send(at, topic, [3])
-            (piece,) = read_pieces(at, topic)
-    assert numbers(piece.table) == [1]
-    while len(rest := read_table(at, topic, since=piece.offsets)) < 2:  # until the partition has the commit's marker
-        pass
-    assert numbers(rest) == [2, 3]
+        for number in (1, -1, 2):
+            with producer.transaction() as transaction:
+                transaction.send(topic, b'{"n": %d}' % number).result()
+                if number < 0:
+                    transaction.abort()
+    assert numbers(read_table(at, topic)) == [1, 2]
 
 
 def test_reading_goes_on_after_each_piece_and_ends_where_the_topic_did(at, penstock_broker):
@@ -164,6 +157,17 @@ def test_a_range_of_time_that_begins_in_deleted_records_says_so(at, penstock_top
     assert "missing" not in caplog.text
     assert numbers(read_table(at, penstock_topic, since="1970-01-01")) == [2, 3]
     assert f"may begin in deleted records of {penstock_topic}-0" in caplog.text
+
+
+def test_deleted_records_of_a_partition_that_saved_offsets_lack_are_an_error(at, penstock_broker):
+    topic = penstock_broker.new_topic(2)
+    (piece,) = read_pieces(at, topic, partitions=[0])
+    send(at, topic, range(3), partition=1)
+    with Admin(at) as admin:
+        admin.trim_topic(topic, {1: 1})
+    with pytest.raises(OffsetOutOfRangeError, match=f"lack {topic}-1"):
+        read_table(at, topic, since=piece.offsets)
+    assert numbers(read_table(at, topic, since=piece.offsets, on_deleted="skip")) == [1, 2]
 
 
 def test_compaction_leaves_the_latest_values_as_they_are(at, penstock_broker):

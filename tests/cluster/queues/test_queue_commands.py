@@ -380,18 +380,18 @@ def test_consume_ends_when_jobs_wait_behind_delayed_ones(bootstrap, shell, admin
     jobs.until(waiting=2, delayed=1)
 
 
-def test_consume_warns_when_it_ends_at_an_open_transaction(bootstrap, shell, admin, jobs, caplog):
+def test_consume_fails_when_an_open_transaction_holds_jobs_back(bootstrap, shell, admin, jobs, monkeypatch):
+    monkeypatch.setattr("penstock.client.consumer.open_transactions.BLOCKED_WAIT_MS", 1)
     jobs.create(admin, 1)
     consume = ("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
     with blocking.Producer(bootstrap, transactional_id=jobs.queue) as producer, producer.transaction() as transaction:
         transaction.send_and_wait(jobs.topic, b"open")
         with blocking.Producer(bootstrap) as other:
             other.send(jobs.topic, b"behind")
-        assert shell.run(*consume).out.split() == ["0"]
-        assert f"an open transaction ends reading in {jobs.topic}-0, and 2 offsets" in caplog.text
+        done = shell.run(*consume, code=10)
+        assert (done.out.split(), f"holds back records of the range in {jobs.topic}-0" in done.err) == (["0"], True)
     wait_until(lambda: admin.list_offsets(jobs.topic, isolation="read_committed")[0].offset > 2)
     assert sorted(shell.run(*consume).out.split()) == ["behind", "open"]
-    assert caplog.text.count("open transaction") == 1
 
 
 def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, monkeypatch):

@@ -101,13 +101,13 @@ def test_a_transaction_stays_open(operator: Operator) -> None:
         with producer.transaction() as transaction:
             transaction.send_and_wait("paid", b"forgotten")
             operator.write("paid", b"behind")
-            assert "behind" not in read()
+            assert "behind" not in operator.run(read, code=10)
             operator.health_says("TRANSACTION_OPEN", "penstock transaction abort shop")
             operator.type("penstock transaction abort", fill={"ID": "shop"})
-            wait_until(read, lambda values: values == ["behind"])
+            wait_until(partial(operator.run, read, code=None), lambda text: text.split() == ["behind"])
 
     operator.run("penstock topic create paid --partitions 1")
-    read = partial(operator.read, "paid", "--isolation read_committed")
+    read = "penstock consume paid --group shipping --exit-at-end"
     with (
         blocking.Producer(operator.cluster.bootstrap, transactional_id="shop", transaction_timeout_ms=600_000) as shop,
         pytest.raises(TransactionAbortedError),

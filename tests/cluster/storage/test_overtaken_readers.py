@@ -6,7 +6,17 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import pytest
 
-from penstock.client import Admin, Consumer, NewRecord, Producer, Timestamp, TopicPartition, read_pieces, read_table
+from penstock.client import (
+    Admin,
+    Consumer,
+    NewRecord,
+    OffsetOutOfRangeError,
+    Producer,
+    Timestamp,
+    TopicPartition,
+    read_pieces,
+    read_table,
+)
 from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.copying.copier import TopicCopier
@@ -201,6 +211,13 @@ async def test_rule_110_a_table_has_each_key_or_warns(bootstrap, topic, monkeypa
     (piece,) = await asyncio.to_thread(list, read_pieces(bootstrap, topic.name, latest=True, until=until, **AS_BYTES))
     assert (piece.table["_key"].to_pylist(), piece.offsets[0].offset) == expected
     assert ("keys may be missing" in caplog.text) == (until == END)
+
+
+async def test_a_table_that_compaction_stays_ahead_of_is_an_error(bootstrap, topic, monkeypatch):
+    monkeypatch.setattr(end_offsets, "MAX_MOVES", 0)
+    before_first_scan(monkeypatch, topic.overtake)
+    with pytest.raises(OffsetOutOfRangeError, match="keys may be missing"):
+        await asyncio.to_thread(read_table, bootstrap, topic.name, latest=True, **AS_BYTES)
 
 
 @pytest.mark.parametrize("is_reached", [False, pytest.param(True, marks=pytest.mark.nightly)])

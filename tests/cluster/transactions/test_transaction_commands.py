@@ -47,8 +47,8 @@ def test_an_open_transaction_is_found_and_aborted(penstock: Commands, boot: str)
     def write(producer: blocking.Producer) -> None:
         with producer.transaction() as tx:
             tx.send_and_wait("orders", b"forgotten")
-            assert penstock.text(*read) == "forgotten\n"
-            assert penstock.text(*read, "--isolation", "read_committed") == ""
+            assert penstock.text(*read, "--isolation", "read_uncommitted") == "forgotten\n"
+            assert penstock.text(*read) == ""
             while not (open_ones := penstock("transaction", "list", "--state", "open")["transactions"]):
                 pass  # as below
             (found,) = open_ones
@@ -62,8 +62,8 @@ def test_an_open_transaction_is_found_and_aborted(penstock: Commands, boot: str)
             write(producer)
         with producer.transaction() as tx:
             tx.send("orders", b"kept")
-    assert penstock.text(*read) == "forgotten\nkept\n"
-    assert penstock.text(*read, "--isolation", "read_committed") == "kept\n"
+    assert penstock.text(*read, "--isolation", "read_uncommitted") == "forgotten\nkept\n"
+    assert penstock.text(*read) == "kept\n"
 
 
 def test_admin_finds_and_aborts_too(boot: str) -> None:
