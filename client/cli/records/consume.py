@@ -315,22 +315,22 @@ async def _stops(
 async def _follow_topics(
     job: StandaloneConsumeJob, consumer: Consumer, ends: EndOffsetTracker | None, output: _RecordLimit
 ) -> None:
-    is_at_end = ends is not None and await _is_at_end(consumer, ends)
-    while output.left != 0 and not is_at_end:
+    done = 0 if ends is None else await _pause_finished(consumer, ends)
+    while output.left != 0 and (ends is None or done < len(ends.offsets)):
         count = POLL_RECORDS if output.left is None or any(job.times) else min(output.left, POLL_RECORDS)
-        records = await consumer.poll(count, POLL_TIMEOUT_S)
+        records = in_time(await consumer.poll(count, POLL_TIMEOUT_S), *job.times)
         if ends is not None:
-            is_at_end = await _is_at_end(consumer, ends)
-            records = in_time(records, *job.times)
-            records = [one for one in records if one.offset < ends.offsets[TopicPartition(one.topic, one.partition)]]
+            before, done = done, await _pause_finished(consumer, ends)
+            if done > before:  # only the poll in which a partition reaches its end can have records beyond it
+                records = [one for one in records if one.offset < ends.offsets[TopicPartition(*one[:2])]]
         output.write(records)
 
 
-async def _is_at_end(consumer: Consumer, ends: EndOffsetTracker) -> bool:
-    """Return whether all partitions were read to their ends. Finished ones are paused, so that the others go on."""
+async def _pause_finished(consumer: Consumer, ends: EndOffsetTracker) -> int:
+    """Pause the partitions that were read to their ends, so that the others go on. Return how many these are."""
     done = await ends.reached({partition: consumer.position(partition) for partition in ends.offsets})
     consumer.pause(*done)
-    return len(done) == len(ends.offsets)
+    return len(done)
 
 
 async def _find(
