@@ -277,6 +277,7 @@ class RestoreJob:
         self.result.lacks_metadata = reader.lacks_metadata
         if entries is None or reader.lacks_metadata:
             self.result.notes.append("the backup has lost its schemas, so schema ids in the records are not checked")
+            self.result.lacks_wanted |= options.with_needed_schemas
         metadata = MetadataRestore(self._cluster, options, self.result, partial(_schema_ids, restore))
         await metadata.load(entries or (), restore.manifest.topics, restore.topics, restore.present.values())
         return metadata

@@ -193,6 +193,15 @@ async def test_users_and_schemas_that_are_lost_are_named(place: BackupRepository
     assert (result.lacks_metadata, result.lost) == (True, [])
 
 
+@pytest.mark.parametrize("wants_schemas", [False, True])
+async def test_topics_without_the_schemas_that_were_to_come_along_are_not_whole(
+    place: BackupRepository, wants_schemas: bool
+) -> None:
+    await place.store.delete([METADATA + (await place.find(None)).metadata])
+    options = RestoreOptions(with_metadata=False, with_needed_schemas=wants_schemas)
+    assert (await restored(MemoryCluster(), place, options)).is_whole != wants_schemas
+
+
 async def test_without_its_manifest_a_backup_names_the_one_before(place: BackupRepository) -> None:
     await place.store.write(path_of(NEW), b'{"format":1')
     with pytest.raises(BackupError, match=f"it is not the manifest of a backup.*--backup {OLD}$"):

@@ -247,6 +247,18 @@ async def test_the_application_and_the_other_topics_can_follow_the_urgent_ones(b
     assert live(target.world) == live(source)
 
 
+@pytest.mark.parametrize(("options", "is_whole"), [(SOME, False), (NO_METADATA, True)], ids=["some", "bare"])
+async def test_records_whose_schema_cannot_come_along_are_not_whole(backup, options, is_whole):
+    target = Target(registry(["orders-value"]), {"orders": ORDERS_ID, **OWN_TOPIC})
+    restore = await backup(target.world, head_of(1))
+    target.delete_topic("orders")
+    purge(target.world, "orders-value")
+    target.lineages["fees"] = NO_LINEAGE.continued(b"x" * 16, [1])
+    result = await restore(target, options)
+    assert "topic orders has records with schema 1, which is not restored" in result.notes
+    assert result.is_whole == is_whole
+
+
 @pytest.mark.parametrize("earlier", [NO_LINEAGE, NO_LINEAGE.continued(ORDERS_ID, [1])], ids=["stranger", "clone"])
 async def test_an_id_that_a_foreign_topic_may_have_gets_its_schema_back_only_by_force(backup, earlier):
     target = Target(registry(["orders-value"]), {"orders": ORDERS_ID, **OWN_TOPIC})
