@@ -746,7 +746,7 @@ NAMES: Mapping[str, Mapping[str, str]] = {
     "producer.identity": {"ProducerIdentity": "producer.transaction_outcomes:ProducerIdAndEpoch"},
     "producer.losses": {
         "Losses": "producer.deliveries:UnreportedFailures",
-        "Result": "producer.deliveries:ObservableDeliveryFuture",
+        "Result": "producer.futures:ObservableDeliveryFuture",
     },
     "producer.produce_request": {"ProduceRequest": "producer.produce_stream:ProduceRequestBuilder"},
     "producer.producer_ids": {

@@ -24,8 +24,8 @@ from penstock.client.blocking.futures import FutureCompleter
 from penstock.client.blocking.loop_thread import EventLoopThread, protect, shared_condition, unlocked
 from penstock.client.errors import BufferFullError, ClientClosedError, OutcomeUnknownError
 from penstock.client.producer import record_sender
-from penstock.client.producer.deliveries import NoLingerCallback
-from penstock.client.producer.futures import FutureWaiter
+from penstock.client.producer.deliveries import FutureSetter, NoLingerCallback
+from penstock.client.producer.futures import FailedFuture
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.record_sender import ending
 from penstock.client.producer.record_types import (
@@ -131,13 +131,12 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """
         self._slow_down()
         protect(future := _DeliveryFuture())
-        waiter: Any = FutureWaiter(future)
-        future.waiter, future.completer = waiter, self._futures
+        future.completer = self._futures
         # If this record is one of the client's own log lines, sent by a log handler, a failure goes to stderr.
         if log_relay.lines and (fallback := log_relay.fallback()):
             future.add_done_callback(lambda done: fallback(None, done.exception()))
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
-        record = topic, value, key, headers, stamp, partition, request_id, waiter
+        record = topic, value, key, headers, stamp, partition, request_id, _Setter(future)
         try:
             self._hand_over(record, wait=True)
         except BufferFullError:
@@ -159,7 +158,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """See penstock.client.Producer.send_and_wait."""
         if self._thread is None or uwsgi.IS_HOST:
             self._begin()
-        awaited = _AwaitedDelivery(self._inner)
+        awaited = _AwaitedDelivery()
         stamp = time.time_ns() // 1_000_000 if timestamp_ms is None else timestamp_ms
         record = topic, value, key, headers, stamp, partition, request_id, NoLingerCallback(awaited.settle)
         if EventLoopThread.is_here():
@@ -488,22 +487,12 @@ class _DeliveryFuture(Future[Delivery]):
     is_asked = False
     """The application has its result, or waits for it."""
     is_followed = False
-    """See SendFuture."""
-    waiter: FutureWaiter
+    """See FailedFuture."""
     completer: FutureCompleter
 
-    def settle(self, delivery: Delivery | None, error: PenstockError | None) -> None:
-        """See SendFuture. Called on the background thread."""
-        self.completer.complete(self, delivery, error)
-
     def add_done_callback(self, fn: Callable[[Future[Delivery]], object]) -> None:
-        self._follow()
-        super().add_done_callback(fn)
-
-    def _follow(self) -> None:
         self.is_followed = True
-        if not self.done():
-            self.waiter.followed = self
+        super().add_done_callback(fn)
 
     def result(self, timeout: float | None = None) -> Delivery:
         self.exception(timeout)
@@ -514,7 +503,7 @@ class _DeliveryFuture(Future[Delivery]):
             if EventLoopThread.defers(self.result, timeout):
                 return None
             EventLoopThread.check_here()
-            self._follow()
+            self.is_followed = True
             self.completer.recover()
         self.is_asked = True
         try:
@@ -528,26 +517,39 @@ class _DeliveryFuture(Future[Delivery]):
             raise
 
 
+class _Setter(FutureSetter):
+    """Passes the result of a record to its future, and lets go of that: the queue may have the record for longer."""
+
+    __slots__ = ("_future",)
+
+    def __init__(self, future: _DeliveryFuture) -> None:
+        self._future = future
+
+    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> FailedFuture | None:
+        future = self._future
+        del self._future
+        future.completer.complete(future, delivery, error)
+        return None if error is None else FailedFuture(future, error, future.is_followed or future.cancelled())
+
+
 class _AwaitedDelivery:
     """The outcome of a `send_and_wait`. Only its caller waits for it, so a lock does a future's job for less."""
 
-    __slots__ = ("_outcome", "_sender", "_unsettled", "is_asked")
+    __slots__ = ("_outcome", "_unsettled", "is_asked")
     _outcome: Any
     """The delivery or the error, once the record is settled."""
 
-    def __init__(self, sender: record_sender.RecordSender) -> None:
+    def __init__(self) -> None:
         self.is_asked = False
         """The application has its result, or waits for it."""
-        self._sender = sender
         self._unsettled = threading.Lock()
         self._unsettled.acquire()
 
-    def settle(self, delivery: Delivery | None, error: PenstockError | None) -> None:
+    def settle(self, delivery: Delivery | None, error: PenstockError | None) -> FailedFuture | None:
         """Wake the caller. Called once, on the background thread."""
-        if error is not None:
-            self._sender._dispatcher.ledger.deliveries.watch(self, error)  # noqa: SLF001 - applications must not call it
         self._outcome = delivery if error is None else error
         self._unsettled.release()
+        return None if error is None else FailedFuture(self, error, is_followed=True)
 
     def result(self) -> Delivery:
         """Wait, and return the delivery or raise its error."""

@@ -8,19 +8,17 @@ callback.
 
 import asyncio
 import logging
-import weakref
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from dataclasses import dataclass
 from itertools import count, repeat
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from penstock.client import contexts, log_relay
 from penstock.client.errors import error_of, is_unknown
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RequestBatch, Waiter
-from penstock.client.producer.futures import FailedFuture, FutureWaiter, SendFuture, is_retrieved
+from penstock.client.producer.futures import FailedFuture, has_callback, is_asked, is_dropped, silence
 from penstock.client.producer.options import OnBatch, OnDelivery
 from penstock.client.producer.record_types import never_runs
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery, DuplicateDelivery
@@ -48,12 +46,13 @@ _UNHEARD = object()
 """Stands for the result of a callback that has not run."""
 
 
-class ObservableDeliveryFuture(Protocol):
-    """What has got the failure of a record in place of a callback."""
+class FutureSetter:
+    """The client's own callback that completes a blocking producer's future. It needs no scopes of Sentry.
 
-    @property
-    def is_asked(self) -> bool:
-        """Whether the application has looked at the failure."""
+    For a failure it returns a FailedFuture.
+    """
+
+    __slots__ = ()
 
 
 @dataclass(eq=False, slots=True)
@@ -63,10 +62,10 @@ class NoLingerCallback:
     settle: OnDelivery
     is_settled: bool = False
 
-    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> None:
-        """Pass the result on."""
+    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> object:
+        """Pass the result on, and return what that returns."""
         self.is_settled = True
-        self.settle(delivery, error)
+        return self.settle(delivery, error)
 
 
 class UnreportedFailures:
@@ -90,10 +89,10 @@ class UnreportedFailures:
         """The failed records without a future or callback."""
         self._unasked = _FailedRecordCount()
         """The failed records whose futures are not kept any more."""
-        self._futures: list[tuple[asyncio.Future[object] | ObservableDeliveryFuture, PenstockError]] = []
+        self._futures: list[FailedFuture] = []
         """The failed futures that the application keeps or follows."""
-        self._doubtful: deque[tuple[SendFuture, PenstockError]] = deque()
-        """The failed futures that it may be about to drop: a record can fail before its `send` has returned."""
+        self._doubtful: list[FailedFuture] = []
+        """The failed futures that it may have dropped. The next flush or warning decides that."""
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -106,16 +105,11 @@ class UnreportedFailures:
         self._keep_for_flush(error)
         self._warn_later()
 
-    def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
-        """Note the failure of a record whose future the application keeps. The future may have been cancelled."""
-        self._make_room()
-        self._futures.append((future, error))
-        self._warn_later()
-
-    def watch_sent(self, future: SendFuture, error: PenstockError) -> None:
-        """Note the failure of a record whose future `send` has made."""
-        self._make_room()
-        (self._futures if future.is_followed else self._doubtful).append((future, error))
+    def watch(self, failed: FailedFuture) -> None:
+        """Note the failure of a record that has a future."""
+        if len(self._futures) + len(self._doubtful) >= MAX_FUTURES:
+            self._count_futures()
+        (self._futures if failed.is_followed else self._doubtful).append(failed)
         self._warn_later()
 
     def take(self) -> PenstockError | None:
@@ -156,32 +150,24 @@ class UnreportedFailures:
         self._for_flush_records += 1
         self._plain.add(error)
 
-    def _make_room(self) -> None:
-        if len(self._futures) + len(self._doubtful) >= MAX_FUTURES:
-            self._count_futures()
-
     def _find_dropped(self) -> None:
-        """Let go of each doubtful future, and see whether it is gone.
-
-        An application that has looked at one of them has heard of the failure, and may have left the others on purpose.
-        """
-        doubtful, self._doubtful = self._doubtful, deque()
-        if any(future.is_asked or future.is_followed for future, _ in doubtful):
-            self._futures += doubtful
-            return
-        while doubtful:
-            reference, error = weakref.ref(doubtful[0][0]), doubtful.popleft()[1]
-            if (future := reference()) is None:
-                self._keep_for_flush(error)
+        """An application that has looked at one future has heard of the failure, and may leave the others."""
+        doubtful, self._doubtful = self._doubtful, []
+        has_looked = any(is_asked(failed.future) for failed in doubtful)
+        for failed in doubtful:
+            if has_looked or not is_dropped(failed):
+                self._futures.append(failed)
             else:
-                self._futures.append((future, error))
+                silence(failed.future)
+                self._keep_for_flush(failed.error)
 
     def _count_futures(self) -> None:
         self._find_dropped()
         futures, self._futures = self._futures, []
-        for future, error in futures:
-            if not _was_asked(future):
+        for future, error, _ in futures:
+            if not is_asked(future):
                 self._unasked.add(error)
+                silence(future)
 
 
 class _FailedRecordCount:
@@ -199,15 +185,6 @@ class _FailedRecordCount:
         self.unknown += is_unknown(error)
         if self.cause is None and not error.message.endswith(CLOSED):
             self.cause = error
-
-
-def _was_asked(future: "asyncio.Future[object] | ObservableDeliveryFuture") -> bool:
-    if not isinstance(future, asyncio.Future):
-        return future.is_asked
-    was_asked = is_retrieved(future)
-    if not future.cancelled():
-        future.exception()  # else asyncio logs a traceback for each record
-    return was_asked
 
 
 def counted(records: int) -> str:
@@ -267,39 +244,34 @@ class DeliveryReporter:
                 part = _BatchPart(batch.lane, waiters, len(waiters), stamps[request.records])
                 refusal = error_of(result.error) if result.HasField("error") else None
                 self.tell(part, None if refusal else result.appended, refusal, append_time=append_time)
+            _release_waiters(batch)
             return
         is_told = self._on_batch is not None and self._tell_batch(self._on_batch, batch, answer, error)
         if error is not None:
             for waiter in batch.waiters:
                 if waiter is not None or not is_told:
                     self.refuse(waiter, error, is_told=is_told)
+            _release_waiters(batch)
         else:
             self._tell_success(batch, _NOT_ANSWERED if answer is None else answer, append_time=append_time)
 
     def refuse(self, waiter: Waiter, error: PenstockError, *, is_told: bool = False) -> None:
         """Report the failure of one record. `is_told` says that the batch callback has got it."""
-        if isinstance(waiter, asyncio.Future):  # one of the application's own
+        is_reported = is_told or self._are_observed
+        if isinstance(waiter, asyncio.Future):
+            is_followed = waiter.done() or has_callback(waiter)
             if not waiter.done():
                 waiter.set_exception(error)
-            self.watch(waiter, error)
+            if is_reported:
+                silence(waiter)
+            else:
+                self.losses.watch(FailedFuture(waiter, error, is_followed))
             return
         result = self._call("a delivery callback", waiter, None, error) if callable(waiter) else _UNHEARD
-        if self._are_observed:
-            return
-        if result is _UNHEARD:
+        if result is _UNHEARD and not self._are_observed:
             self.losses.add(error)
-        elif isinstance(result, FailedFuture) and not is_told:
-            if result.future is None:
-                self.losses.add(error)
-            else:
-                self.losses.watch_sent(result.future, error)
-
-    def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
-        """Note that the future of a record has failed. There is a warning unless somebody looks at it."""
-        if not self._are_observed:
-            self.losses.watch(future, error)
-        elif isinstance(future, asyncio.Future) and not future.cancelled():
-            future.exception()  # else asyncio logs that nobody looked at it
+        elif isinstance(result, FailedFuture) and not is_reported:
+            self.losses.watch(result)
 
     def _tell_success(self, batch: _Told, answer: pb.BatchAppended, *, append_time: bool) -> None:
         if not batch.has_waiters:
@@ -309,7 +281,7 @@ class DeliveryReporter:
         stamps = repeat(answer.append_time_ms) if append_time else batch.stamps
         topic, partition, epoch = batch.lane.topic, batch.lane.partition, answer.leader_epoch
         waiter_type: type = type(None)
-        is_callback = False
+        is_callback = is_own = False
         fields = zip(repeat(topic), repeat(partition), offsets, stamps, repeat(epoch), strict=False)
         deliveries = map(_new_delivery, repeat(DuplicateDelivery if answer.duplicate else Delivery), fields)
         for waiter, delivery in zip(batch.waiters, deliveries, strict=False):
@@ -318,9 +290,10 @@ class DeliveryReporter:
             if type(waiter) is not waiter_type:  # checked once for waiters of one type
                 waiter_type = type(waiter)
                 is_callback = callable(waiter) and not isinstance(waiter, asyncio.Future)
+                is_own = isinstance(waiter, FutureSetter)
             if is_callback:  # as in _call, without the cost of its call
                 try:
-                    context = self._context.copy() if waiter_type is FutureWaiter else contexts.fresh(self._context)
+                    context = self._context.copy() if is_own else contexts.fresh(self._context)
                     if (result := context.run(waiter, delivery, None)) is not None:
                         self._has_run("a delivery callback", result)
                 except _RAISED as raised:
@@ -366,6 +339,11 @@ class DeliveryReporter:
         else:
             _LOG.error(what, exc_info=raised)
         self._raised(raised)
+
+
+def _release_waiters(batch: _Told) -> None:
+    """Let go of the futures, so that they do not seem to be kept. The list's length stays the count of records."""
+    batch.waiters[:] = [None] * len(batch.waiters)
 
 
 def _raise(error: BaseException) -> None:

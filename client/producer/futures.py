@@ -1,92 +1,84 @@
-"""The future that `send` returns, and the waiter through which the producer completes it.
+"""Tells what a program has done with the future of a failed record: looked at it, followed it, or dropped it.
 
-The producer refers to such a future only weakly. So it can tell a future that the program has dropped, whose failure
-`flush` or `close` must raise, from one that the program may still look at.
+Only failed futures are examined, so a record that succeeds costs nothing here. A future is dropped if nothing else
+refers to it. So whatever else in the producer has a failed future must let go of it.
 """
 
 import asyncio
-import weakref
-from collections.abc import Callable
-from contextvars import Context
-from typing import Any, NamedTuple, Protocol, Self
+import sys
+from functools import partial
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from penstock.client.records import Delivery
 from penstock.protocol.errors import PenstockError
 
 
-class SendFuture(Protocol):
-    """The future of a `send`, of the asyncio or the blocking producer."""
+class ObservableDeliveryFuture(Protocol):
+    """The future of a blocking producer's record."""
 
-    is_followed: bool
-    """The program has added a callback, or has begun to wait for it."""
+    is_asked: bool
+    """The application has checked its result."""
 
-    @property
-    def is_asked(self) -> bool:
-        """Whether the program has looked at its failure."""
 
-    def settle(self, delivery: Delivery | None, error: PenstockError | None) -> None:
-        """Complete it, unless it was cancelled."""
+AnyFuture: TypeAlias = "asyncio.Future[Any] | ObservableDeliveryFuture"
 
 
 class FailedFuture(NamedTuple):
-    """What a FutureWaiter returns for a failure: the future that has got it, or None if the program has dropped it."""
+    """The future of a record that has failed, and the error."""
 
-    future: SendFuture | None
-
-
-class FutureWaiter(weakref.ref[SendFuture]):
-    """The delivery callback that completes a future. Being the weak reference itself saves an object a record."""
-
-    __slots__ = ("followed",)
-    followed: SendFuture | None
-    """Keeps a future alive that has callbacks, which may be all that the program has left of it."""
-
-    def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> FailedFuture | None:  # type: ignore[override]  # it is called as a callback
-        """Pass the result on."""
-        if (future := _referent(self)) is not None:
-            self.followed = None
-            future.settle(delivery, error)
-        return None if error is None else FailedFuture(future)
+    future: AnyFuture
+    error: PenstockError
+    is_followed: bool
+    """The application has given it a callback, waited for it, or cancelled it. So it need not keep it."""
 
 
-_referent = weakref.ref.__call__
+class ClientCallback(partial[None]):
+    """A callback that the client itself gives a future."""
 
 
-class DeliveryFuture(asyncio.Future[Delivery]):
-    """The future of a `send` with asyncio."""
+class _CallbackProbe:
+    """Finds the callbacks of an asyncio future: `remove_done_callback` compares each with it, and none is equal."""
 
-    __slots__ = ("waiter",)
-    waiter: FutureWaiter
-    is_followed = False
+    has_found = False
+    __hash__ = object.__hash__
 
-    def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
-        """See asyncio.Future. A task that awaits the future calls it too."""
-        self.is_followed = True
-        if not self.done():
-            self.waiter.followed = self
-        if context is None:  # asyncio takes the present context only if the argument is missing
-            super().add_done_callback(fn)
-        else:
-            super().add_done_callback(fn, context=context)
-
-    @property
-    def is_asked(self) -> bool:
-        """See SendFuture."""
-        return is_retrieved(self)
-
-    def settle(self, delivery: Any, error: PenstockError | None) -> None:
-        """See SendFuture."""
-        if self.done():
-            return
-        if error is None:
-            self.set_result(delivery)
-        else:
-            self.set_exception(error)
-
-    def __del__(self) -> None:
-        """Log nothing. The producer reports failures that nobody has seen, in one line for all."""
+    def __eq__(self, callback: object) -> bool:
+        self.has_found |= not isinstance(callback, ClientCallback)
+        return False
 
 
-def is_retrieved(future: "asyncio.Future[Any]") -> bool:
-    """Return whether the program has looked at the exception of a future that is done."""
+def has_callback(future: "asyncio.Future[Any]") -> bool:
+    """Return whether a future that is not done has a callback of the application, or a task that awaits it."""
+    probe: Any = _CallbackProbe()
+    future.remove_done_callback(probe)
+    return bool(probe.has_found)
+
+
+def is_asked(future: AnyFuture) -> bool:
+    """Return whether the application has looked at the failure."""
+    if not isinstance(future, asyncio.Future):
+        return future.is_asked
     return not (future.cancelled() or future._log_traceback)  # noqa: SLF001 - asyncio has no other way to tell
+
+
+def silence(future: AnyFuture) -> None:
+    """Keep asyncio from logging a traceback for a failure that is reported otherwise."""
+    if isinstance(future, asyncio.Future) and not future.cancelled():
+        future.exception()
+
+
+def is_dropped(failed: FailedFuture) -> bool:
+    """Return whether nothing but `failed` refers to the future. The caller must not have it in a variable."""
+    return _references(failed) == _ONLY_ONE
+
+
+def _references(fields: tuple[object, ...]) -> int:
+    return sys.getrefcount(fields[0])
+
+
+_ONLY_ONE = _references((object(),))
+
+
+def forget_frames(error: BaseException | None) -> None:
+    """Remove the tracebacks of an error and its causes. Their frames have the record, and so its future."""
+    while error is not None:
+        error.__traceback__, error = None, error.__cause__ or error.__context__

@@ -16,6 +16,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import Waiter
 from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.futures import forget_frames
 from penstock.client.producer.ledger import SingleRecord
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import fixed_fields, refusal_of
@@ -265,6 +266,7 @@ class MetadataWaitQueue:
 
     def _fail(self, record: HeldRecord, error: PenstockError) -> None:
         self.bytes_held -= _size(record.fields)
+        forget_frames(error)
         self._dependencies.refuse_held(record, error)
 
 

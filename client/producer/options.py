@@ -22,7 +22,7 @@ from penstock.protocol.limits import (
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2
 
-OnDelivery: TypeAlias = Callable[[Delivery | None, PenstockError | None], None]
+OnDelivery: TypeAlias = Callable[[Delivery | None, PenstockError | None], object]
 """Called on the event loop with the delivery, or with the error."""
 OnBatch: TypeAlias = Callable[[BatchDelivery], None]
 """Called on the event loop once for each batch."""

@@ -23,7 +23,7 @@ from penstock.client.errors import (
 )
 from penstock.client.producer.accumulator import RecordAccumulator, Waiter
 from penstock.client.producer.dispatcher import BatchDispatcher
-from penstock.client.producer.futures import DeliveryFuture, FutureWaiter
+from penstock.client.producer.futures import ClientCallback
 from penstock.client.producer.held_records import Held
 from penstock.client.producer.options import OnDelivery
 from penstock.client.producer.partitioner import TopicPartitioner
@@ -89,9 +89,8 @@ class RecordSender(Generic[V, K]):
         With a `request_id`, the record is not appended if its partition has got one with that id in the last 24 hours,
         from any producer. `duplicate` of the delivery is True then. See docs/client.md.
         """
-        future = DeliveryFuture(loop=self._open_loop())
-        waiter: Any = FutureWaiter(future)
-        future.waiter, dispatcher = waiter, self._dispatcher
+        future: asyncio.Future[Delivery] = self._open_loop().create_future()
+        dispatcher = self._dispatcher
         send = self.send_nowait if request_id is None else partial(self.send_nowait, request_id=request_id)
         while True:
             try:
@@ -100,7 +99,7 @@ class RecordSender(Generic[V, K]):
                     headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
                     take = partial(send, topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms)
                     with dispatcher.first_burst:
-                        await dispatcher.wait_for_window(partial(take, partition=partition, on_delivery=waiter))
+                        await dispatcher.wait_for_window(partial(take, partition=partition, on_delivery=future))
                 else:
                     send(
                         topic,
@@ -109,7 +108,7 @@ class RecordSender(Generic[V, K]):
                         headers=headers,
                         timestamp_ms=timestamp_ms,
                         partition=partition,
-                        on_delivery=waiter,
+                        on_delivery=future,
                     )
             except BufferFullError:
                 headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
@@ -326,7 +325,7 @@ def send_traced(
         tracing.end_sending(span, None, error)
         raise
     if is_future:
-        on_delivery.add_done_callback(partial(_settled, tracing, span))
+        on_delivery.add_done_callback(ClientCallback(_settled, tracing, span))
     elif not callable(on_delivery):
         tracing.end_sending(span, None, None)
 
@@ -334,7 +333,7 @@ def send_traced(
 def ending(tracing: RecordTracer, span: "Span", on_delivery: OnDelivery) -> OnDelivery:
     """Return a callback that ends the span first."""
 
-    def settle(delivery: Delivery | None, error: PenstockError | None) -> None:
+    def settle(delivery: Delivery | None, error: PenstockError | None) -> object:
         tracing.end_sending(span, delivery, error)
         return on_delivery(delivery, error)  # the result shows whether it has run
 

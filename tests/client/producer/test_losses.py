@@ -11,14 +11,16 @@ import typer
 
 from penstock.client import (
     ClientClosedError,
+    InvalidRequestError,
+    OutcomeUnknownError,
     Producer,
     RecordTooLargeError,
     UnknownPartitionError,
     UnknownTopicError,
     blocking,
 )
-from penstock.client.producer import deliveries
-from tests.client.conftest import ServedCluster
+from penstock.client.producer import catch_up, deliveries
+from tests.client.conftest import HOUR_MS, ServedCluster, with_clock
 from tests.client.reference_server import Cluster
 from tests.refusing import REFUSING
 from tests.waiting import until
@@ -80,6 +82,7 @@ async def test_a_producer_that_stays_open_warns_too_and_only_once(
 FAILURES = {
     "unknown topic": (UnknownTopicError, {"topic": "nope"}),
     "unknown partition": (UnknownPartitionError, {"topic": "orders", "partition": 7}),
+    "invalid record": (InvalidRequestError, {"topic": "orders", "timestamp_ms": 2**70}),
     "refused by the leader": (RecordTooLargeError, {"topic": "orders"}),
 }
 
@@ -91,6 +94,12 @@ def failing(cluster: Cluster, failure: str) -> tuple[type[Exception], dict]:
 
 
 @pytest.fixture
+def one_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No `send` raises the error itself, however slow the machine is."""
+    monkeypatch.setattr(catch_up, "TURN_MS", 600_000)
+
+
+@pytest.fixture
 def no_collector() -> Iterator[None]:
     """A future must not count as kept only because the producer has it in a cycle."""
     gc.disable()
@@ -98,7 +107,7 @@ def no_collector() -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.usefixtures("no_collector")
+@pytest.mark.usefixtures("no_collector", "one_burst")
 @pytest.mark.parametrize("tracing", [False, True])
 @pytest.mark.parametrize("end", ["flush", "close"])
 @pytest.mark.parametrize("failure", FAILURES)
@@ -132,6 +141,26 @@ async def test_a_future_that_is_dropped_after_its_failure_counts_as_dropped(clus
         await until((await producer.send("nope", b"")).done)
         with pytest.raises(UnknownTopicError):
             await producer.flush()
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("request_id", [None, "order-1"])
+@pytest.mark.parametrize("cause", ["delivery timeout", "close", "deleted topic"])
+async def test_a_dropped_future_is_found_wherever_its_record_has_waited(
+    cluster: Cluster, cause: str, request_id: str | None
+) -> None:
+    cluster.create("orders")
+    async with with_clock(Producer(cluster.bootstrap())) as (producer, clock):
+        await producer.send_and_wait("orders", b"")
+        cluster.hold_answers = True
+        await producer.send("orders", b"", request_id=request_id)
+        await until(lambda: cluster.produce_batches == 2)
+        if cause == "delivery timeout":
+            clock.skip(HOUR_MS)
+        elif cause == "deleted topic":
+            cluster.drop("orders")
+        with pytest.raises(OutcomeUnknownError):
+            await (producer.close(0) if cause == "close" else producer.flush())
 
 
 def test_records_that_a_close_gives_up_raise_with_the_cause() -> None:
