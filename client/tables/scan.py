@@ -10,6 +10,7 @@ A "bound" is the `since` or `until` of the range: one position for all partition
 
 import logging
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Literal, TypeAlias
 
 from penstock.client.blocking.admin import Admin
@@ -176,8 +177,9 @@ class _ScanConsumer(Consumer):
 
     async def _close(self, *, leave: bool, told: bool) -> None:
         try:
-            if self._tail_batches is not None and not self._tail_batches.ag_running:
-                await self._tail_batches.aclose()
+            if self._tail_batches is not None:
+                with suppress(RuntimeError):  # it still runs if an interrupt has cancelled it, and then ends itself
+                    await self._tail_batches.aclose()
         finally:
             await super()._close(leave=leave, told=told)
 

@@ -11,7 +11,7 @@ import signal
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import cast
+from typing import Any, cast
 
 from penstock.client import (
     Admin,
@@ -84,7 +84,7 @@ async def work_off(job: QueueConsumeJob, write: Callable[[Sequence[Record]], Non
         except HandlerError as error:
             raise error.failure.error from None
         finally:
-            await end_tasks([watching])
+            await end_tasks([cast("asyncio.Task[Any]", watching)])
         return watching.cancelled() or watching.result()
 
 
