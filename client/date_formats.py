@@ -61,7 +61,7 @@ _NO_PART_OF_MINUTE = re.compile(r"^(\d\d:\d\d)[.,]0+(?!\d)")
 """Without a day before it, this is how a spreadsheet shows minutes and seconds."""
 _UNCLEAR_FRACTION = re.compile(r"\d\d?(?::\d\d)?[.,]\d+(?![\d.:])")
 
-_UTC = re.compile(r"[(\[]?(?:z|ut|(?:etc/)?(?:utc|gmt))[)\]]?(?:\[\w+\])?", re.IGNORECASE)
+_UTC = re.compile(r"[(\[]?(?:z|ut|(?:etc/)?(?:utc|gmt))[)\]]?(?:\[[\w/+:-]+\])?", re.IGNORECASE)
 _OFFSET = re.compile(
     r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d)(?::?([0-5]\d))?)?"
     r"(?: ?\[.+\]| \(.+\)| (?!(?:[ap]m|bce?)\b)[a-z]+(?:/[\w+-]+)*| \1\2\3?)?"  # the zone's name, or Go's stand-in
@@ -107,9 +107,11 @@ _DATE_IN_DIGITS = re.compile(
     rf"|(?:{_D}{_M}|{_M}{_D}){_Y}(?:{_H}{_S}(?:{_S})?)?"
 )
 _UNTIL_S = 4_102_444_800  # the start of the year 2100
-_OTHER_UNITS = {"seconds": (1, 100_000_000), "µs": (10**6, 1_010_000_000), "ns": (10**9, 1_010_000_000)}
-"""For each unit: how many of it make a second, and the earliest time, in seconds, for which a number is suspected to be
-in this unit (the latest is in 2100). The bound for µs leaves out 10**15, which as ms often means "never"."""
+PER_SECOND = {"seconds": 1, "milliseconds": 10**3, "microseconds": 10**6, "nanoseconds": 10**9}
+"""The units in which times since 1970 are counted."""
+_FROM_S, _FINER_FROM_S = 100_000_000, 1_010_000_000
+"""The earliest time for which a number is suspected to be in a coarser unit than expected, and in a finer one. The
+latest is in 2100. The second bound leaves out 10**15, which as ms often means "never"."""
 
 
 class DateError(ValueError):
@@ -121,10 +123,11 @@ def spells_a_date(digits: str) -> bool:
     return _DATE_IN_DIGITS.fullmatch(digits) is not None
 
 
-def in_another_unit(number: int) -> tuple[str, datetime] | None:
-    """Return the unit and the time, if a number is a plausible time only in another unit than ms since 1970."""
-    for unit, (size, from_s) in _OTHER_UNITS.items():
-        if from_s <= number // size < _UNTIL_S:
+def in_another_unit(number: int, expected: str = "milliseconds") -> tuple[str, datetime] | None:
+    """Return the unit and the time, if a number is a plausible time since 1970 only in another unit than expected."""
+    for unit, size in PER_SECOND.items():
+        from_s = _FROM_S if size < PER_SECOND[expected] else _FINER_FROM_S
+        if unit != expected and from_s <= number // size < _UNTIL_S:
             return unit, datetime.fromtimestamp(number // size, UTC)
     return None
 
@@ -232,14 +235,15 @@ def _hour(match: re.Match[str]) -> int:
 def _in_zone(local: datetime, text: str) -> datetime:
     if not (name := text.strip()):
         return local
-    moment = local.replace(tzinfo=(zone := _zone(name)))
+    moment = local.replace(tzinfo=(zone := parse_zone(name)))
     if isinstance(zone, ZoneInfo) and moment.utcoffset() != moment.replace(fold=1).utcoffset():
         raise DateError(f"is in the hour that {zone.key} skips or repeats, so it needs an offset")
     return moment
 
 
 @lru_cache(_REMEMBERED)
-def _zone(text: str) -> tzinfo:
+def parse_zone(text: str) -> tzinfo:
+    """Parse the name of a zone, or an offset. Raises DateError."""
     if _UTC.fullmatch(text):
         return UTC
     if (offset := _OFFSET.fullmatch(text)) and int(offset[2]) < 24:

@@ -460,10 +460,7 @@ NAMES: Mapping[str, Mapping[str, str]] = {
         "Entry": "cli.records.input.entries:InputRecord",
         "Reading": "cli.records.input.entries:InputProgress",
     },
-    "cli.input.one_column": {
-        "Tally": "cli.records.input.csv_rows:CsvSeparatorCounter",
-        "check": "cli.records.input.csv_rows:check_single_column",
-    },
+    "cli.input.one_column": {"check": "cli.records.input.csv_rows:check_single_column"},
     "cli.input.source": {
         "Form": "cli.records.input.source:InputFormat",
         "Source": "cli.records.input.source:InputSource",

@@ -21,7 +21,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from penstock.client.schemas import avro, field_values, protobuf
 from penstock.client.schemas.avro_types import shown
 from penstock.client.schemas.codec import SchemaText
-from penstock.client.schemas.json_values import has_clock, read_json
+from penstock.client.schemas.field_values import UNSAID, Notation, Point
+from penstock.client.schemas.json_values import PROTOBUF_BYTES, has_clock, read_json
 
 Parse: TypeAlias = Callable[[str], str]
 """A function that returns the JSON of a cell. It raises ValueError with a text that completes "which ..."."""
@@ -53,20 +54,23 @@ class CellType(NamedTuple):
                 problems.append(str(error))
         if not cell.strip():
             raise ValueError("is empty, but needs a value")
-        advice = "; if the comma is the decimal mark, add --decimal-comma" if self._needs_comma(cell) else ""
-        raise ValueError(f"has {shown(cell)}, which {', and '.join(dict.fromkeys(problems))}{advice}")
+        raise ValueError(f"has {shown(cell)}, which {', and '.join(dict.fromkeys(problems))}{self._advice(cell)}")
 
-    def with_decimal_comma(self) -> "CellType":
-        """Return the type that reads its numbers with a comma as their decimal mark."""
-        parsers = [partial(_with_comma, one) if _function(one) in _NUMBER_PARSERS else one for one in self.parsers]
-        return self._replace(parsers=parsers)
+    def written_in(self, notation: Notation) -> "CellType":
+        """Return the type that reads its numbers as the user has said."""
+        return self._replace(parsers=[_written_in(notation, parse) for parse in self.parsers])
 
-    def _needs_comma(self, cell: str) -> bool:
-        for parse in self.parsers if "," in cell else ():
+    def _advice(self, cell: str) -> str:
+        """Name the option with which a cell is a number."""
+        if "," in cell:
+            point, advice = None, "; if the comma is the decimal mark, add --decimal-comma"
+        else:
+            point, advice = Point.THOUSANDS, "; if points group thousands, add --point thousands"
+        for parse in self.parsers if "," in cell or "." in cell else ():
             with suppress(ValueError):
-                if _function(parse) in _NUMBER_PARSERS and _with_comma(parse, cell):
-                    return True
-        return False
+                if _function(parse) in _NUMBER_PARSERS and _with_comma(parse, point, cell):
+                    return advice
+        return ""
 
 
 _TEXT = CellType()
@@ -75,12 +79,10 @@ _TEXT = CellType()
 class CellParser:
     """The parser of cells for one schema."""
 
-    def __init__(self, schema: SchemaText, *, decimal_comma: bool = False) -> None:
+    def __init__(self, schema: SchemaText, notation: Notation = UNSAID) -> None:
         whole, column = {"avro": _avro, "json": _json_schema, "protobuf": _protobuf}[schema.format](schema)
-        self.whole = whole.with_decimal_comma() if decimal_comma else whole
-        self.column: Callable[[str], CellType] = cache(
-            (lambda name: column(name).with_decimal_comma()) if decimal_comma else column
-        )
+        self.whole = whole.written_in(notation)
+        self.column: Callable[[str], CellType] = cache(lambda name: column(name).written_in(notation))
         """Returns the type of a column. One that the schema lacks is text, so that the encoder names it."""
 
     def json_of_row(self, row: Mapping[str, str]) -> bytes:
@@ -114,7 +116,6 @@ _BOOLEANS = dict.fromkeys(("true", "t", "yes", "1"), "true") | dict.fromkeys(("f
 _GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}([.\s'])[0-9]{3}(?:\1[0-9]{3})*(?:,[0-9]*)?")
 _EPOCH_DIGITS = 10
 """The digits of the seconds since 1970, from 2001 to 2286. Another count means another unit, or no time at all."""
-_BASE64 = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 
 
 def _integer(cell: str) -> str:
@@ -146,13 +147,23 @@ def _function(parse: Parse) -> object:
     return parse.func if isinstance(parse, partial) else parse
 
 
-def _with_comma(parse: Parse, cell: str) -> str:
+def _written_in(notation: Notation, parse: Parse) -> Parse:
+    if _function(parse) is _timestamp and notation.epoch_unit is not None:
+        return _number_or_moment
+    if notation.decimal_comma and _function(parse) in _NUMBER_PARSERS:
+        return partial(_with_comma, parse, notation.point)
+    return parse
+
+
+def _with_comma(parse: Parse, point: Point | None, cell: str) -> str:
     """Take a number with a decimal comma. Its thousands may be grouped, but a lone point may be a decimal point."""
     cell = cell.strip()
-    if (grouped := _GROUPED.fullmatch(cell)) and ("," in cell or cell.count(".") != 1):
+    if grouped := _GROUPED.fullmatch(cell):
+        if point is not Point.THOUSANDS and "," not in cell and cell.count(".") == 1:
+            raise ValueError("has a point that may be a decimal point: if it groups thousands, add --point thousands")
         cell = cell.replace(grouped[1], "")
     if "." in cell:
-        raise ValueError("has a point that may be a decimal point: with --decimal-comma, write 1234 or 1234,5")
+        raise ValueError("has a point that groups no thousands: with a decimal comma, write 1234 or 1234,5")
     try:
         return parse(cell.replace(",", "."))
     except ValueError as error:
@@ -191,7 +202,7 @@ def _uuid(cell: str) -> str:
 
 
 def _base64(cell: str) -> str:
-    if not _BASE64.fullmatch(cell.strip()):
+    if not PROTOBUF_BYTES.fullmatch(cell.strip()):
         raise ValueError("is no base64")
     # Protobuf decodes it as URL-safe, and Python 3.15 warns of the other alphabet there.
     return encode_basestring(cell.strip().replace("+", "-").replace("/", "_"))
@@ -211,7 +222,7 @@ def _date_without_clock(cell: str) -> str:
 
 
 def _time(cell: str) -> str:
-    field_values.time_of_day(cell := cell.strip(), "micros")
+    field_values.written_time_of_day(cell := cell.strip())
     return encode_basestring(cell)
 
 
@@ -228,7 +239,13 @@ def _timestamp(digits: int, unit: str, cell: str) -> str:
         return _moment(cell)
     except ValueError as error:
         other = "nor" if str(error).startswith("is no ") else "or as"
-        raise ValueError(f"{error}, {other} {digits} digits of {unit}econds since 1970") from None
+        advice = "; --epoch-unit says what another number counts" if _NUMBER.fullmatch(cell.strip()) else ""
+        raise ValueError(f"{error}, {other} {digits} digits of {unit}econds since 1970{advice}") from None
+
+
+def _number_or_moment(cell: str) -> str:
+    """Take a time, or a number in the unit that the user has named."""
+    return _number(cell) if _NUMBER.fullmatch(cell.strip()) else _moment(cell)
 
 
 def _in_order(parsers: Sequence[Parse]) -> list[Parse]:

@@ -8,23 +8,29 @@ with the same fields, such a record is `{"its name": {…}}`. In the input, a ti
 import base64
 import json
 import math
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 
 from google.protobuf import json_format
+from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from penstock.client.date_formats import DateError, parse_timestamp, spells_a_date
+from penstock.client.date_formats import DateError, parse_timestamp
 from penstock.client.schemas import field_values
 from penstock.client.schemas.codec import Decode, EncodingError, SchemaText, check_depth, encode_path, library
+from penstock.client.schemas.field_values import UNSAID, Notation
 from penstock.protocol.schemas.avro_types import PRIMITIVES
 
 BASE64 = "$base64"
+PROTOBUF_BYTES = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
+"""Base64 in either alphabet. Protobuf's parser would leave out other characters."""
 _RECORDS = ("record", "error")
 _LARGEST = {"float": 3.4028235677973366e38, "double": math.inf}
 """From this size on, a number would become infinite."""
@@ -40,19 +46,6 @@ _TIMES = {
 }
 
 
-class Loss(NamedTuple):
-    """A value of which its field holds only a part."""
-
-    field: str
-    """The field's name, after those of the fields around it. It is empty for a whole key or value."""
-    value: Any
-    what: str
-    """It completes "which ..."."""
-
-    def __str__(self) -> str:
-        return _about(*self)
-
-
 def _about(field: str, value: Any, what: str) -> str:
     text = repr(value) if isinstance(value, str) else json.dumps(value) if isinstance(value, float) else str(value)
     return f"{f'field {field!r} has' if field else 'it is'} {text[:80]}{'…' * (len(text) > 80)}, which {what}"
@@ -60,6 +53,9 @@ def _about(field: str, value: Any, what: str) -> str:
 
 class JsonNumber(Decimal):
     """A number of a JSON text that a float would change."""
+
+
+_NUMBERS = (int, float, JsonNumber)
 
 
 def read_json(text: bytes) -> Any:
@@ -163,16 +159,11 @@ def _of_bytes(value: bytes) -> str | dict[str, str]:
 # ---- From JSON to the bytes that follow a schema's id.
 
 
-def json_encoder(schema: SchemaText, losses: list[Loss] | None = None) -> Callable[[bytes], bytes]:
-    """Return a function that encodes a JSON text with this schema, or raises ValueError with what does not fit.
-
-    After each call, `losses` has the values of that text which were not stored in full.
-    """
-    if schema.format == "json":
-        return _json_encoder(schema)
-    return {"avro": _avro_encoder, "protobuf": _protobuf_encoder}[schema.format](
-        schema, [] if losses is None else losses
-    )
+def json_encoder(schema: SchemaText, notation: Notation = UNSAID) -> Callable[[bytes], bytes]:
+    """Return a function that encodes a JSON text with this schema, or raises ValueError with what does not fit."""
+    if schema.format == "avro":
+        return _avro_encoder(schema, notation)
+    return _json_encoder(schema) if schema.format == "json" else _protobuf_encoder(schema)
 
 
 def _json_encoder(schema: SchemaText) -> Callable[[bytes], bytes]:
@@ -191,18 +182,17 @@ def _json_encoder(schema: SchemaText) -> Callable[[bytes], bytes]:
     return encode
 
 
-def _protobuf_encoder(schema: SchemaText, losses: list[Loss]) -> Callable[[bytes], bytes]:
+def _protobuf_encoder(schema: SchemaText) -> Callable[[bytes], bytes]:
     """Encode the first message type of the file, as Confluent's console producer does."""
     from penstock.client.schemas.protobuf import written_types  # noqa: PLC0415 - only what is used is imported
 
     kind, path = written_types(schema)([0]), encode_path([0])
-    converter = _ProtobufConverter(losses)
+    converter = _ProtobufConverter()
 
     def encode(text: bytes) -> bytes:
         if not isinstance(value := read_json(text), dict):
             raise ValueError("it is no JSON object")  # noqa: TRY004 - as for other input that does not fit
-        losses.clear()
-        converter.convert(kind.DESCRIPTOR, value := _with_plain_numbers(value), "")
+        value = _with_plain_numbers(converter.convert(kind.DESCRIPTOR, value, ""))
         try:
             message = json_format.ParseDict(value, kind(), descriptor_pool=kind.DESCRIPTOR.file.pool)
         except (json_format.ParseError, ArithmeticError, LookupError, AttributeError) as error:  # the last for an Any
@@ -224,14 +214,15 @@ def _with_plain_numbers(value: Any) -> Any:
 
 
 class _ProtobufConverter:
-    """Rewrites the times in a message's JSON as Protobuf reads them, and finds the integers that a float rounds."""
+    """Rewrites the times in a message's JSON as Protobuf reads them, and refuses what its parser would change."""
 
-    def __init__(self, losses: list[Loss]) -> None:
-        self._losses = losses
+    def __init__(self) -> None:
         self._fields = cache(_fields_to_convert)
 
-    def convert(self, message: Any, values: dict[str, Any], around: str) -> None:
-        """Convert the values of a message type in place. Raises ValueError."""
+    def convert(self, message: Any, values: dict[str, Any], around: str) -> dict[str, Any]:
+        """Convert the values of a message type in place, and return them. Raises ValueError."""
+        if message.full_name == "google.protobuf.Any":
+            return self._in_any(message.file.pool, values, around)
         for name, kind, shape in self._fields(message):
             if (value := values.get(name)) is None:
                 continue
@@ -241,43 +232,101 @@ class _ProtobufConverter:
             elif isinstance(value, shape):
                 for key in value if isinstance(value, dict) else range(len(value)):
                     value[key] = self._converted(kind, value[key], field)
+        return values
+
+    def _in_any(self, pool: Any, values: dict[str, Any], field: str) -> dict[str, Any]:
+        try:
+            kind = _message_kind(pool.FindMessageTypeByName(str(values.get("@type")).rpartition("/")[2]))
+        except (KeyError, ValueError):  # the parser reports it
+            return values
+        if kind is not None and not isinstance(kind, str) and kind.full_name != "google.protobuf.Any":
+            return self.convert(kind, values, field)
+        if kind is not None and "value" in values:  # a well-known type
+            values["value"] = self._converted(kind, values["value"], field)
+        return values
 
     def _converted(self, kind: Any, value: Any, field: str) -> Any:
-        converted, loss = value, ""
+        if not isinstance(kind, str):
+            return self.convert(kind, value, field) if isinstance(value, dict) else value
+        if kind == "json" and isinstance(value, (dict, list)):
+            for part in value.values() if isinstance(value, dict) else value:
+                self._converted(kind, part, field)
+            return value
         try:
-            if kind == "timestamp" and isinstance(value, str):
-                converted, loss = field_values.protobuf_timestamp(value)
-            elif type(value) in (int, float) and kind in _LARGEST and _EXACT_INTEGERS[kind] < abs(value) < math.inf:
-                loss = _float_of(kind, value)[1]  # Protobuf would make a huge integer infinite
+            return _protobuf_scalar(kind, value)
         except ValueError as error:
             raise ValueError(_about(field, value, str(error))) from None
-        if isinstance(value, dict) and not isinstance(kind, str):
-            self.convert(kind, value, field)
-        if loss:
-            self._losses.append(Loss(field, value, loss))
-        return converted
+
+
+_PROTOBUF_SCALARS = {
+    FieldDescriptor.TYPE_FLOAT: "float",
+    FieldDescriptor.TYPE_DOUBLE: "double",
+    FieldDescriptor.TYPE_BYTES: "bytes",
+    FieldDescriptor.TYPE_ENUM: "enum",
+    FieldDescriptor.TYPE_INT64: "long",
+    FieldDescriptor.TYPE_UINT64: "long",
+    FieldDescriptor.TYPE_SINT64: "long",
+    FieldDescriptor.TYPE_FIXED64: "long",
+    FieldDescriptor.TYPE_SFIXED64: "long",
+}
+_PROTOBUF_FILES = {"google/protobuf/timestamp.proto": "timestamp", "google/protobuf/struct.proto": "json"}
 
 
 def _fields_to_convert(message: Any) -> list[tuple[str, Any, Any]]:
-    """Return the fields that may hold times or floats: each name, the type, and `list` or `dict` if it is repeated."""
+    """Return the fields that need a look: each name, the kind, and `list` or `dict` if it is repeated."""
     found: list[tuple[str, Any, Any]] = []
-    for field in message.fields if not message.file.name.startswith("google/protobuf/") else ():
+    for field in message.fields:
         is_map = field.message_type is not None and field.message_type.GetOptions().map_entry
         item = field.message_type.fields_by_name["value"] if is_map else field
-        if item.message_type is not None and item.message_type.file.name == "google/protobuf/wrappers.proto":
-            item = item.message_type.fields[0]
-        kind = item.message_type or {item.TYPE_FLOAT: "float", item.TYPE_DOUBLE: "double"}.get(item.type)
-        if getattr(kind, "full_name", None) == "google.protobuf.Timestamp":
-            kind = "timestamp"
+        kind = _PROTOBUF_SCALARS.get(item.type) if item.message_type is None else _message_kind(item.message_type)
         shape = dict if is_map else list if field.is_repeated else None
         found += [(name, kind, shape) for name in dict.fromkeys((field.name, field.json_name)) if kind is not None]
     return found
 
 
-def _avro_encoder(schema: SchemaText, losses: list[Loss]) -> Callable[[bytes], bytes]:
+def _message_kind(message: Any) -> Any:
+    """Return the kind of a well-known type whose JSON does not show its fields. Other types are their own kind."""
+    if message.file.name == "google/protobuf/wrappers.proto":
+        return _PROTOBUF_SCALARS.get(message.fields[0].type)
+    return _PROTOBUF_FILES.get(message.file.name, message)
+
+
+def _protobuf_scalar(kind: str, value: Any) -> Any:
+    """Return a value for Protobuf's parser. What that refuses by itself stays as it is."""
+    if isinstance(value, str):
+        if kind == "timestamp":
+            return field_values.protobuf_timestamp(value)
+        if kind == "bytes" and not PROTOBUF_BYTES.fullmatch("".join(value.splitlines())):
+            raise ValueError("is no base64")
+        if (kind != "long" and kind not in _LARGEST) or (number := _quoted_number(value)) is None:
+            return value
+        value = number
+    if isinstance(value, bool) and (kind in _LARGEST or kind == "enum"):
+        raise ValueError(f"is no {kind}")
+    if type(value) not in _NUMBERS:
+        return value
+    if kind in _LARGEST or kind == "json":
+        return _float_of("double" if kind == "json" else kind, value)
+    if kind in ("long", "enum") and type(value) is not int:  # the parser would make a float of it, or cut it
+        value = _whole(JsonNumber(str(value)))
+        if type(value) is not int:
+            raise ValueError("is no whole number of 64 bits")
+    return value
+
+
+def _quoted_number(text: str) -> int | JsonNumber | None:
+    """Return a finite number that is in quotes, as Protobuf allows it."""
+    with suppress(ValueError):
+        return int(text)
+    with suppress(ArithmeticError):
+        return number if (number := JsonNumber(text)).is_finite() else None
+    return None
+
+
+def _avro_encoder(schema: SchemaText, notation: Notation) -> Callable[[bytes], bytes]:
     from penstock.client.schemas import avro  # noqa: PLC0415 - only what is used is imported
 
-    codec, converter = avro.AvroCodec(schema), _AvroConverter(*avro.parse_with_marks(schema), losses)
+    codec, converter = avro.AvroCodec(schema), _AvroConverter(*avro.parse_with_marks(schema), notation)
 
     def encode(text: bytes) -> bytes:
         try:
@@ -291,8 +340,8 @@ def _avro_encoder(schema: SchemaText, losses: list[Loss]) -> Callable[[bytes], b
 class _AvroConverter:
     """Converts JSON's values to fastavro's. What does not fit stays as it is, so that the codec names it."""
 
-    def __init__(self, root: Any, marks: Mapping[str, Any], losses: list[Loss]) -> None:
-        self._losses = losses
+    def __init__(self, root: Any, marks: Mapping[str, Any], notation: Notation) -> None:
+        self._notation = notation
         self._root, self._named = root, marks["__named_schemas"]
         self._forms = {name: {"type": name} for name in PRIMITIVES} | self._named
         self._field_types = {
@@ -305,7 +354,6 @@ class _AvroConverter:
 
     def convert(self, value: Any) -> Any:
         """Convert a whole value. Raises ValueError."""
-        self._losses.clear()
         return self._converted(self._root, value, "")
 
     def _form(self, form: Any) -> Any:
@@ -326,12 +374,9 @@ class _AvroConverter:
         if kind == "array" and isinstance(value, list):
             return [self._converted(form["items"], part, field) for part in value]
         try:
-            converted, loss = _avro_scalar(form, value)
+            return _avro_scalar(form, value, self._notation)
         except ValueError as error:
             raise ValueError(_about(field, value, str(error))) from None
-        if loss:
-            self._losses.append(Loss(field, value, loss))
-        return converted
 
     def _in_union(self, union: list[Any], value: Any, field: str) -> Any:
         """Take the branch that the value names or has the type of, or else the first that fits.
@@ -365,15 +410,12 @@ class _AvroConverter:
         return 2 if kind == "float" else int(kind == "double" and type(value) is int)
 
     def _in_first(self, union: list[Any], value: Any, field: str) -> Any:
-        failure, earlier = None, len(self._losses)
+        failure = None
         for branch in union:
             if branch == "null":  # it would cost a validation, and None never gets here
                 continue
-            del self._losses[earlier:]
             try:
                 converted = self._converted(branch, value, field)
-                if len(self._losses) > earlier and type(converted) is float:
-                    self._check_digits(union, branch, value, field)
             except ValueError as error:
                 failure = failure or error
                 continue
@@ -382,14 +424,6 @@ class _AvroConverter:
         if failure is not None:
             raise failure
         return value
-
-    def _check_digits(self, union: list[Any], branch: Any, value: Any, field: str) -> None:
-        """Refuse to change an integer in a union that has integers, since its user expects them to be exact."""
-        try:
-            if any(self._form(one) in ({"type": "int"}, {"type": "long"}) for one in union):
-                field_values.check_digits(int(value), self._form(branch)["type"])
-        except ValueError as error:
-            raise ValueError(_about(field, value, str(error))) from None
 
     def _told_apart(self, branch: Any, value: Any, union: list[Any]) -> Any:
         """Return a value in a form for which fastavro takes this branch."""
@@ -413,50 +447,57 @@ def has_clock(text: str) -> bool:
         return False
 
 
-def _avro_scalar(form: Mapping[str, Any], value: Any) -> tuple[Any, str]:
-    """Return fastavro's value and the loss, as the functions of `field_values` do."""
-    kind, logical, is_number = form["type"], form.get("logicalType"), type(value) in (int, float, JsonNumber)
+def _avro_scalar(form: Mapping[str, Any], value: Any, notation: Notation) -> Any:
+    """Return fastavro's value. Raises ValueError, as the functions of `field_values` do."""
+    kind, logical, is_number = form["type"], form.get("logicalType"), type(value) in _NUMBERS
     if kind in _LARGEST and (is_number or value in _NOT_FINITE):
         return _float_of(kind, value)
     if kind in ("bytes", "fixed"):
         is_decimal = logical == "decimal" and (is_number or isinstance(value, str))
-        return _decimal_of(form, value) if is_decimal else _bytes_of(value), ""
+        return _decimal_of(form, value) if is_decimal else _bytes_of(value)
+    if logical and (kind, str(logical)) in _TIMES:
+        return _avro_time(logical, value, notation)
     if is_number and kind in ("int", "long"):
-        number = value if type(value) is int else _whole(value)
-        if logical == "date" and spells_a_date(str(number)):
-            raise ValueError("has the digits of a date, but would count days since 1970: write it like 2026-01-31")
-        return number, field_values.epoch_doubt(number, str(logical)) if "timestamp" in str(logical) else ""
-    if not logical or not isinstance(value, str):
-        return value, ""
-    if (kind, str(logical)) in _TIMES:
-        return _avro_time(logical, value)
-    return _uuid_of(value) if logical == "uuid" else value, ""
+        return _whole(value)
+    return _uuid_of(value) if logical == "uuid" and isinstance(value, str) else value
 
 
-def _avro_time(logical: str, text: str) -> tuple[Any, str]:
-    if logical == "date":
-        return field_values.day_of(text), ""
-    if logical.startswith("time-"):
-        return field_values.time_of_day(text, logical.removeprefix("time-"))
-    return field_values.avro_timestamp(text, logical)
+def _avro_time(logical: str, value: Any, notation: Notation) -> Any:
+    if isinstance(value, str):
+        if logical == "date":
+            return field_values.day_of(value)
+        if logical.startswith("time-"):
+            return field_values.time_of_day(value, notation.local_zone)
+        return field_values.avro_timestamp(value, logical, notation.local_zone)
+    if type(value) not in _NUMBERS:
+        return value
+    number = _whole(value)
+    if "timestamp" in logical and notation.epoch_unit is not None:
+        return field_values.since_1970(Decimal(str(number)), notation.epoch_unit, field_values.unit_of(logical))
+    if type(number) is int:
+        field_values.check_count(number, logical)
+    return number
 
 
 def _whole(number: float | JsonNumber) -> Any:
     """Return 3.0 as 3, since pandas writes that in a column with gaps. A large float may have been rounded before."""
+    if isinstance(number, int):
+        return number
     if isinstance(number, float):
         return int(number) if number.is_integer() and abs(number) <= _EXACT_INTEGERS["double"] else number
-    return int(number) if number.copy_abs() <= 2**63 and number == number.to_integral_value() else number
+    return int(number) if number == number.to_integral_value() and number.copy_abs() <= 2**64 else number
 
 
-def _float_of(kind: str, value: Any) -> tuple[float, str]:
+def _float_of(kind: str, value: Any) -> float:
     number = float(str(value))
-    if abs(number) < _EXACT_INTEGERS[kind]:
-        return number, ""
-    if not abs(number) < _LARGEST[kind] and value not in _NOT_FINITE:
+    if abs(number) < _EXACT_INTEGERS[kind] or value in _NOT_FINITE:
+        return number
+    if not abs(number) < _LARGEST[kind]:
         is_word = isinstance(value, float) and not math.isfinite(value)
         raise ValueError("is no number of JSON: put it in quotes, or write null" if is_word else f"is no {kind}")
-    whole = _whole(value) if isinstance(value, (float, JsonNumber)) else value
-    return number, field_values.float_loss(whole, kind) if type(whole) is int else ""
+    if type(whole := _whole(value)) is int:
+        field_values.check_integer(whole, kind, has_exact_zeros=type(value) is int)
+    return number
 
 
 def _decimal_of(form: Mapping[str, Any], value: Any) -> Decimal:

@@ -39,6 +39,9 @@ def in_a_column(text: str) -> int | None:
         "2026-01-13 04:30:00 GMT-0500",
         "2026-01-13T09:30Z[UTC]",
         "2026-01-13T10:30+01:00[Europe/Berlin]",
+        "2026-01-13T09:30Z[Europe/London]",
+        "2026-01-13T09:30:00.000Z[Etc/UTC]",
+        "2026-01-13T09:30Z[Etc/GMT+0]",
         "2026-01-13 10:30:00 Europe/Berlin",
         " 2026-01-13\u00a009:30:00 ",
         "2026/1/13 9:30",
@@ -115,7 +118,7 @@ def test_what_may_be_another_time_is_refused_with_the_cause(text: str, cause: st
         parse_moment(text, 0)
 
 
-@pytest.mark.parametrize(("zeros", "unit"), [("", "seconds"), ("000000", "µs"), ("000000000", "ns")])
+@pytest.mark.parametrize(("zeros", "unit"), [("", "seconds"), ("000000", "microseconds"), ("000000000", "nanoseconds")])
 def test_a_number_in_another_unit_is_never_taken_for_ms(zeros: str, unit: str) -> None:
     digits = f"{MS // 1000}{zeros}"
     told = f"looks like {unit} since 1970, which would be 2026-01-13T09:30:00Z"
@@ -156,15 +159,13 @@ def test_rare_forms_of_iso_8601(text: str) -> None:
     assert in_a_column(text) == MS
 
 
-def test_a_column_takes_long_forms_and_notes_the_first_time_that_is_cut() -> None:
+def test_a_column_takes_long_forms_and_cuts_to_ms() -> None:
     assert in_a_column("Tue Jan 13 2026 10:30:00 GMT+0100 (Central European Standard Time)") == MS
     columns = ColumnMapping(timestamp="at")
     for line, text in enumerate(
         ["2026-01-13 09:30:00.000000", "2026-01-13 09:30:00.0000001", "2026-01-13 9:30:00.0009"]
     ):
         assert columns.entry(line, b"", {"at": text}.get).timestamp_ms == MS
-    (note,) = columns.notes.values()
-    assert note.startswith("line 1 has the at '2026-01-13 09:30:00.0000001', but")
 
 
 DAYS = ["%Y-%m-%d ", "%Y-%m-%dT", "%Y%m%dT", "%G-W%V-%uT", "%Y/%m/%d ", "%a, %d %b %Y ", "%B %d, %Y, ", "%d-%b-%Y "]

@@ -183,7 +183,7 @@ def _shown_key(key: bytes) -> str:
 #      "key": "k", "value": "text", "headers": [{"key": "trace", "value": null}]}
 #
 # `key` and `value` are text, or null if the record has none. Bytes that are no UTF-8 are in `key_base64` or `key_hex`
-# instead. Decoding ignores `topic` and `offset`. It refuses fields that it does not know, because they would be lost.
+# instead. Decoding drops `topic` and `offset`. It refuses fields that it does not know, because they would be lost.
 
 MAX_PARTITION = (1 << 31) - 1
 MAX_TIMESTAMP_MS = (1 << 63) - 1
@@ -210,6 +210,8 @@ class JsonLineRecord(NamedTuple):
     """None if the line does not give one."""
     timestamp_ms: int | None
     """None if the line does not give one."""
+    is_exported: bool = False
+    """Whether the line has an offset, and so is a record that a topic has held."""
 
 
 def encode_json_line(record: Record, encoding: BytesEncoding = BytesEncoding.RAW) -> bytes:
@@ -249,13 +251,14 @@ def decode_json_line(line: bytes) -> JsonLineRecord:
     """Parse a line. Only `value` is required. Raises LineFormatError."""
     fields = _parsed(line)
     fields.pop("topic", None)
-    fields.pop("offset", None)
+    offset = fields.pop("offset", None)
     record = JsonLineRecord(
         _take_bytes(fields, "key", required=False),
         _take_bytes(fields, "value", required=True),
         _take_headers(fields),
         _take_number(fields, "partition", 0, MAX_PARTITION),
         _take_number(fields, "timestamp_ms", -MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS),
+        is_exported=offset is not None,
     )
     _check_empty(fields)
     return record

@@ -3,9 +3,12 @@
 import asyncio
 import base64
 import contextlib
+import os
+import signal
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from datetime import tzinfo
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, cast
@@ -14,10 +17,18 @@ import typer
 
 from penstock.client import Admin, BufferFullError, Delivery, PenstockError, Producer
 from penstock.client.cli.common.arguments import ACKS, COMPRESSIONS, Name, TopicOption, one_topic
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, error_document, say, show
+from penstock.client.cli.common.output import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_OK,
+    OutputTable,
+    error_document,
+    say,
+    show,
+)
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import time_text
-from penstock.client.cli.records.input.encoding import Encoders, encoded, encoders_of, latest_ids, noting_plain
+from penstock.client.cli.records.input.encoding import Encoders, encoded, encoders_of, latest_ids, refusing_plain
 from penstock.client.cli.records.input.entries import (
     ENTRIES_A_BATCH,
     ColumnMapping,
@@ -28,17 +39,18 @@ from penstock.client.cli.records.input.entries import (
 )
 from penstock.client.cli.records.input.source import CHUNK_BYTES as CHUNK_BYTES
 from penstock.client.cli.records.input.source import CHUNKS_AHEAD as CHUNKS_AHEAD
-from penstock.client.cli.records.input.source import InputFormat, InputSource, ahead, size_of
+from penstock.client.cli.records.input.source import STDIN, InputFormat, InputSource, ahead, size_of
 from penstock.client.cli.records.input.text import BINARY, check_encoding
 from penstock.client.cli.records.lines import ESCAPES, LineParser, PropertyError
 from penstock.client.cli.settings import Settings, command
+from penstock.client.date_formats import DateError, parse_zone
 from penstock.client.producer.options import ProducerOptions
+from penstock.client.schemas.field_values import EpochUnit, Notation, Point
 from penstock.client.tasks import let_grpc_catch_up
 from penstock.protocol.reasons import Outcome
 
 # ---- Sends entries of an input to a topic, and counts what became of them.
 
-SCHEMA_LOOKUP_S = 2.0
 FAILURES_SHOWN = 10
 MAX_FAILURES = 1_000
 """After this many failures in a row the rest of a file would fail too, so it is not read. What a pipe or a terminal
@@ -105,8 +117,9 @@ class DeliveryCounters:
 class InputStoppedError(Exception):
     """Reading the input stopped early; the message says why and where."""
 
-    def __init__(self, message: str, position: InputPosition | None) -> None:
+    def __init__(self, message: str, position: InputPosition | None, *, is_interrupted: bool = False) -> None:
         super().__init__(message)
+        self.is_interrupted = is_interrupted
         self.position = position
         """Where to resume, or None if nothing was sent."""
 
@@ -120,6 +133,8 @@ class ProduceDestination:
     partition: int | None
     """If set, it overrides the partition of an entry."""
     options: ProducerOptions
+    checks_schemas: bool = False
+    """Whether to refuse keys and values that are not encoded, if the topic has a schema for them."""
 
     def placed(self, entry: InputRecord) -> InputRecord:
         """Return the entry with the partition that it goes to, if one was named."""
@@ -150,12 +165,16 @@ class ConsoleProducer:
             asyncio.run(self._run())
         except InputStoppedError as reason:
             return reason
+        except asyncio.CancelledError:  # SIGTERM, before sending or while waiting for the last acknowledgements
+            raise KeyboardInterrupt from None
         return None
 
     async def _run(self) -> None:
         task = cast("asyncio.Task[None]", asyncio.current_task())
         settings = self._target.settings
-        await settings.check_cluster(self._look_for_schema)
+        with contextlib.suppress(RuntimeError):  # only the main thread handles signals, and not on Windows
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        await settings.check_cluster(self._look_for_schemas if self._target.checks_schemas else None)
         async with Producer(settings.servers(), **self._target.options) as producer:
             try:
                 with ProgressBar(self._progress, self._size):
@@ -163,15 +182,13 @@ class ConsoleProducer:
                     await producer.flush()
             except (asyncio.CancelledError, InputError, InputStoppedError) as reason:
                 if isinstance(reason, asyncio.CancelledError):
-                    task.uncancel()  # Ctrl-C: read no more input, but wait for the records that were sent
+                    task.uncancel()  # Ctrl-C or SIGTERM: read no more, but wait for the records that were sent
                 await producer.flush()
                 raise self._stopped(reason) from reason
 
-    async def _look_for_schema(self, admin: Admin) -> None:
-        with contextlib.suppress(PenstockError, TimeoutError):  # records are sent without the remark then
-            async with asyncio.timeout(SCHEMA_LOOKUP_S):
-                if "value" in await latest_ids(admin, self._target.topic):
-                    self._entries = noting_plain(self._entries, self._target.topic, self._reading)
+    async def _look_for_schemas(self, admin: Admin) -> None:
+        if parts := await latest_ids(admin, self._target.topic):
+            self._entries = refusing_plain(self._entries, parts)
 
     def _stopped(self, reason: BaseException) -> InputStoppedError:
         counters = self.tally
@@ -179,10 +196,11 @@ class ConsoleProducer:
             return reason
         position = counters.next if counters.sent else None
         if isinstance(reason, InputError) and reason.line is not None:
-            return InputStoppedError(f"{reason}; this line and the rest were not sent", position)
+            text = f"{self._reading.place(reason.line)} {reason.message}; this line and the rest were not sent"
+            return InputStoppedError(text, position)
         why = str(reason) if isinstance(reason, InputError) else "interrupted"
         location = f" after {self._reading.place(counters.last_line)}" if counters.last_line else ""
-        return InputStoppedError(why + location, position)
+        return InputStoppedError(why + location, position, is_interrupted=not isinstance(reason, InputError))
 
     def _progress(self) -> tuple[int, str]:
         done = self.tally.acknowledged.total()
@@ -202,7 +220,7 @@ class ConsoleProducer:
 
     def _try_send(self, producer: Producer, entry: InputRecord) -> bool:
         """Send a record, or return False if there is no room for it."""
-        line, key, value, headers, partition, timestamp_ms = entry
+        line, key, value, headers, partition, timestamp_ms, _ = entry
         on_delivery = partial(self.tally.deliver, line, self.tally.sent + 1)
         try:
             producer.send_nowait(
@@ -228,7 +246,6 @@ def summarize(
     settings: Settings, tally: DeliveryCounters, topic: str, stopped: InputStoppedError | None, progress: InputProgress
 ) -> None:
     """Write the summary: JSON to standard output, or text to standard error."""
-    say_notes(progress)
     done = tally.acknowledged.total()
     if settings.is_json:
         document: dict[str, Any] = {"topic": topic, "records": tally.sent, "acknowledged": done}
@@ -250,17 +267,12 @@ def summarize(
     say(f"{done:,} of {tally.sent:,} records acknowledged{where}{failed}{unknown}{skipped_text(progress)}")
 
 
-def say_notes(progress: InputProgress) -> None:
-    """Write to standard error the notes about input that may have been misread."""
-    for note in filter(None, progress.notes.copy().values()):
-        say(f"penstock: {note}")
-
-
 def skipped_text(progress: InputProgress) -> str:
     """Return a clause about the input that was skipped, to continue a sentence."""
     blank = f", {progress.skipped:,} blank line{'s' * (progress.skipped != 1)} skipped" if progress.skipped else ""
     titles = f", {progress.titles} above the names of the columns" if progress.titles else ""
-    return blank + titles
+    headers = progress.repeated_headers
+    return blank + titles + (f", {headers:,} repeated row{'s' * (headers != 1)} of names skipped" if headers else "")
 
 
 def how_to_go_on(tally: DeliveryCounters, stopped: InputStoppedError, progress: InputProgress) -> str:
@@ -337,7 +349,6 @@ def show_first(target: ProduceDestination, entries: Iterable[InputRecord | None]
                 show(settings, {}, _table(first_records))  # at once, because the rest may take minutes
     except InputError as error:
         problem = str(error)
-    say_notes(progress)
     if settings.is_json:
         document = {"topic": target.topic, "dry_run": True, "records": count, "skipped_blank": progress.skipped}
         error_fields = {"error": {"reason": "INPUT", "message": problem, "metadata": {}}} if problem else {}
@@ -432,14 +443,18 @@ def produce(  # noqa: PLR0913  the options of the command
         ),
     ] = None,
     encoding: Annotated[
-        str | None, typer.Option(help=f"Encoding of the input, as in cp1252; {BINARY} if it is no text.")
+        str | None,
+        typer.Option(help=f"Encoding of the input, as in cp1252; {BINARY} if it is no text, or is to have no schema."),
     ] = None,
     skip_lines: Annotated[
         int | None,
         typer.Option(min=0, metavar="N", help="In CSV, N lines such as a title are above the columns' names."),
     ] = None,
     given: Annotated[str | None, typer.Option("--columns", metavar="A,B", help="Names, if CSV has none.")] = None,
-    no_quoting: Annotated[bool, typer.Option("--no-quoting", help="In CSV's data, quotes are only text.")] = False,
+    quoting: Annotated[
+        bool | None,
+        typer.Option("--quoting/--no-quoting", help="In CSV's data, quotes enclose cells, or are only text."),
+    ] = None,
     from_line: Annotated[int, typer.Option(min=1, metavar="N", help="Leave out what comes before line N.")] = 1,
     from_record: Annotated[int, typer.Option(min=1, metavar="N", help="Leave out the first N-1 records.")] = 1,
     encode: Annotated[
@@ -448,6 +463,13 @@ def produce(  # noqa: PLR0913  the options of the command
     decimal_comma: Annotated[
         bool, typer.Option("--decimal-comma", help="With --encode, the numbers of CSV are like 19,99 or 1.234,50.")
     ] = False,
+    point: Annotated[Point | None, typer.Option(help="With --encode, what the point in 1.250 is in CSV.")] = None,
+    epoch_unit: Annotated[
+        EpochUnit | None, typer.Option(help="What numbers count in --timestamp-column and in Avro's timestamps.")
+    ] = None,
+    local_zone: Annotated[
+        str | None, typer.Option(metavar="ZONE", help="With --encode, the zone of Avro's fields that hold none.")
+    ] = None,
     partition: Annotated[int | None, typer.Option(min=0, help="Send all records to this partition.")] = None,
     acks: Annotated[
         str,
@@ -462,7 +484,7 @@ def produce(  # noqa: PLR0913  the options of the command
     ] = "none",
     linger_ms: Annotated[float, typer.Option(min=0, help="How long a batch waits for more records.")] = 5,
 ) -> int:
-    """Publish each line of standard input, or of a file, as a record. Exit code 1 if a record was not acknowledged.
+    """Publish each line of standard input, or of a file, as a record. Exit code 0 only if all of them are stored.
 
     \b
     Examples:
@@ -484,15 +506,14 @@ def produce(  # noqa: PLR0913  the options of the command
         )
         raise typer.BadParameter(message, param_hint="--key")
     form = form or InputFormat.LINES
-    if decimal_comma and not (encode and form in _MAY_BE_CSV):
-        message = "it needs --input csv and --encode. Without --encode, cells stay text"
-        raise typer.BadParameter(message, param_hint="--decimal-comma")
+    notation = Notation(decimal_comma or point is Point.THOUSANDS, point, epoch_unit, _zone(local_zone))
+    _check_notation(notation, form, encode=encode, has_timestamps=timestamp_column is not None)
     parser = _parser(prop or (), key[-1] if key and form is InputFormat.LINES else None, encoding)
     null = None if parser.null_marker is None else parser.null_marker.decode()
     names = () if given is None else [one.strip() for one in given.split(",")]
     parts = key or (), partition_column, timestamp_column, header_column or (), value_column
     progress = InputProgress()
-    columns = ColumnMapping(*parts, null, names, has_quoting=not no_quoting, notes=progress.notes)
+    columns = ColumnMapping(*parts, null, names, quoting, epoch_unit)
     source = InputSource(
         _readable(files or (), whole_files=whole_file),
         parser,
@@ -517,23 +538,47 @@ def produce(  # noqa: PLR0913  the options of the command
             "address_map": settings.addresses,
         },
     )
-    target = ProduceDestination(settings, topic_name, partition, options)
+    target = ProduceDestination(settings, topic_name, partition, options, not encode and encoding != BINARY)
     entries = source.entries(progress)
     if encode:
-        encoders = asyncio.run(_encoders(settings, topic_name, decimal_comma=decimal_comma))
-        entries = encoded(entries, encoders, progress, has_value_column=value_column is not None)
+        encoders = asyncio.run(_encoders(settings, topic_name, notation))
+        is_bare = form is InputFormat.LINES and not (whole_file or key or parser.has_parts)
+        entries = encoded(entries, encoders, progress, has_value_column=value_column is not None, skips_blank=is_bare)
     if settings.dry_run:
         return show_first(target, entries, progress)
     producer = ConsoleProducer(target, entries, progress, size_of(source.files))
     stopped = producer.run()
     summarize(settings, producer.tally, topic_name, stopped, progress)
+    if stopped and stopped.is_interrupted and (files or not os.isatty(STDIN)):
+        return EXIT_INTERRUPTED
     return EXIT_FAILED if stopped or producer.tally.failed or producer.tally.unknown else EXIT_OK
 
 
-async def _encoders(settings: Settings, topic: str, *, decimal_comma: bool) -> Encoders:
+def _zone(name: str | None) -> tzinfo | None:
+    try:
+        return None if name is None else parse_zone(name)
+    except DateError as error:
+        message = f"{name!r} {str(error) or 'is no zone'}: name one like Europe/Berlin or +01:00"
+        raise typer.BadParameter(message, param_hint="--local-zone") from error
+
+
+def _check_notation(notation: Notation, form: InputFormat, *, encode: bool, has_timestamps: bool) -> None:
+    """Refuse the options about numbers and times where they have no effect."""
+    if (notation.decimal_comma or notation.point) and not (encode and form in _MAY_BE_CSV):
+        message = "it needs --input csv and --encode. Without --encode, cells stay text"
+        raise typer.BadParameter(message, param_hint="--point" if notation.point else "--decimal-comma")
+    if notation.decimal_comma and notation.point is Point.DECIMAL:
+        raise typer.BadParameter("with --decimal-comma, the point is no decimal mark", param_hint="--point")
+    if notation.epoch_unit and not (encode or has_timestamps):
+        raise typer.BadParameter("it needs --encode or --timestamp-column", param_hint="--epoch-unit")
+    if notation.local_zone and not encode:
+        raise typer.BadParameter("it needs --encode", param_hint="--local-zone")
+
+
+async def _encoders(settings: Settings, topic: str, notation: Notation) -> Encoders:
     async with settings.admin() as admin:
         await settings.check_identity(admin)
-        return await encoders_of(admin, topic, decimal_comma=decimal_comma)
+        return await encoders_of(admin, topic, notation)
 
 
 def _readable(paths: Sequence[Path], *, whole_files: bool) -> Sequence[Path | None]:

@@ -1,6 +1,8 @@
 """`produce --encode` and `consume --decode` on a real node: what goes in comes out, or stays bytes."""
 
 import json
+import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -8,7 +10,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from penstock.client import blocking
 from penstock.client.schemas.codec import head_of
-from tests.commands import run_command
+from tests.commands import command_line, run_command
 
 pytestmark = pytest.mark.long
 
@@ -22,6 +24,7 @@ FIELDS = {
     "pay": ["null", "bytes", "string", CARD],
     "more": {"type": "map", "values": ["null", "Card"]},
 }
+LOCAL = {"type": "long", "logicalType": "local-timestamp-millis"}
 ORDER = json.dumps({"type": "record", "name": "Order", "fields": [{"name": n, "type": t} for n, t in FIELDS.items()]})
 AVRO_LINE = (
     '{"id": 9007199254740993, "price": "12345678901234567890.10", "at": "2026-01-31T12:00:00.000001+00:00", '
@@ -77,8 +80,7 @@ def topic(node: str, tmp_path: Path, capfd) -> Topic:
 def test_lines_come_back_as_they_were(topic: Topic, form: str) -> None:
     schema, lines = CASES[form]
     topic.register(schema, form)
-    code, said = topic.produce([*lines, ""], "--encode")
-    assert (code, "has a schema" in said) == (0, False)
+    assert topic.produce([*lines, ""], "--encode")[0] == 0
     assert topic.decoded() == lines
     assert [line.partition('"value": ')[2] for line in topic.decoded("--format", "jsonl")] == [
         f'{line}, "headers": []}}' for line in lines
@@ -130,14 +132,60 @@ def test_keys_are_encoded_too(topic: Topic) -> None:
         assert next(iter(consumer)).key == head + b"\x02a"
 
 
-def test_plain_text_for_a_topic_with_a_schema_gets_a_remark(topic: Topic) -> None:
-    assert "schema" not in topic.produce(["{}"])[1]
+def test_plain_text_for_a_topic_with_a_schema_is_refused(topic: Topic) -> None:
+    assert topic.produce(["before"])[0] == 0
     code, said = topic.produce(["{}"], "--encode")
     assert code != 0
     assert "has no schema" in said
-    topic.register(ORDER, "avro")
-    code, said = topic.produce(["{}"])
-    assert (code, "has a schema, but line 1 is not encoded" in said) == (0, True)
+    topic.register('"string"', "avro")
+    for lines, options in [
+        (["line"], ()),
+        (["file"], ("--whole-file",)),
+        (["a,b", "x,y"], ("--input", "csv")),
+        (['{"value": "written"}'], ("--input", "penstock")),
+    ]:
+        code, said = topic.produce(lines, *options)
+        assert code == 1
+        assert all(part in said for part in ("not encoded", "--encode ", "--encoding binary", "Nothing was sent")), said
+        assert topic.produce(lines, *options, "--encoding", "binary")[0] == 0
+    assert topic.decoded() == ["before", "line", "file", "", '{"a":"x","b":"y"}', "written"]
+
+
+def test_a_plain_key_is_refused_and_a_tombstone_is_not(topic: Topic) -> None:
+    options = "--property", "parse.key=true", "--property", "null.marker=NULL"
+    topic.register('"string"', "avro")
+    code, said = topic.produce(["a\tNULL", "b\t"], *options)
+    assert code == 1
+    assert all(part in said for part in ("line 2 has a value", "--from-line 2", "1 of 1 records acknowledged")), said
+    topic.register('"string"', "avro", "key")
+    assert "line 1 has a key that is not encoded" in topic.produce(["a\tNULL"], *options)[1]
+    assert topic.produce(["a\tNULL"], *options, "--encode")[0] == 0
+
+
+def test_an_export_of_mixed_records_is_imported(topic: Topic, capfd) -> None:
+    topic.send(topic.register('"string"', "avro") + b"\2a", b"plain")
+    command = "consume", topic.name, "-b", topic.node, "--from-beginning", "--exit-at-end", "--format", "jsonl"
+    assert topic.produce(run_command(capfd, *command).out.splitlines(), "--input", "penstock")[0] == 0
+    assert topic.decoded() == ["a", "plain"] * 2
+
+
+def test_an_empty_cell_that_is_the_value_is_no_blank_line(topic: Topic) -> None:
+    topic.register('["null", "int"]', "avro")
+    code, said = topic.produce(["id,x", "a,", "b,7"], "--input", "csv", "--value-column", "x", "--encode")
+    assert (code, said.strip()) == (0, "2 of 2 records acknowledged in 1 partition")
+
+
+@pytest.mark.parametrize(("name", "code"), [("SIGINT", 130), ("SIGTERM", 130), ("SIGHUP", -signal.SIGHUP)])
+def test_a_signal_before_the_end_of_the_input_is_no_success(topic: Topic, name: str, code: int) -> None:
+    command = command_line("produce", topic.name, "-b", topic.node)
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        process.stdin.write("first\n")
+        process.stdin.flush()
+        with blocking.Consumer(topic.node, topics=[topic.name]) as consumer:
+            assert consumer.poll(timeout=60)
+        process.send_signal(signal.Signals[name])
+        assert process.wait(60) == code
+        assert name == "SIGHUP" or "--from-line 2" in process.stderr.read()
 
 
 FOREIGN = AnyMessage(type_url="type.googleapis.com/shop.Order", value=b"\x08\x01").SerializeToString()
@@ -194,11 +242,29 @@ def test_one_cell_can_be_the_key_or_the_value(topic: Topic) -> None:
     assert (code, "its cell has 'maybe'" in said) == (1, True)
 
 
-def test_a_point_that_may_group_thousands_gets_a_remark(topic: Topic) -> None:
-    topic.register(SALES["avro"], "avro")
-    for row, has_remark in (("1.250;1;2.5;1", False), ("c,1,1.250,1", False), ("c;1;1.250;1", True)):
-        code, said = topic.produce([row[-2].join(SALE), row], "--input", "csv", "--encode")
-        assert (code, "'1.250' in column 'price'" in said, "thousands" in said) == (0, has_remark, has_remark)
+@pytest.mark.parametrize("form", SALES)
+def test_a_point_that_may_group_thousands_stops_the_input(topic: Topic, form: str) -> None:
+    topic.register(SALES[form], form)
+    options = "--input", "csv", "--encode"
+    assert topic.produce([",".join(SALE), "c,1,1.250,1"], *options)[0] == 0
+    rows = [";".join(SALE), "1.250;1;950;1", "c;1;1.250;1"]
+    code, said = topic.produce(rows, *options)
+    assert code == 1
+    assert all(part in said for part in ("line 3", "--point thousands", "--from-line 3", "1 of 1 records")), said
+    assert topic.produce(rows, *options, "--point", "thousands", "--from-line", "3")[0] == 0
+    assert [json.loads(line)["price"] for line in topic.decoded()] == [1.25, 950, 1250]
+
+
+def test_options_say_what_times_mean(topic: Topic) -> None:
+    fields = [{"name": "at", "type": FIELDS["at"]}, {"name": "local", "type": LOCAL}]
+    topic.register(json.dumps({"type": "record", "name": "Row", "fields": fields}), "avro")
+    lines, options = ['{"at": 1769860800, "local": "2026-01-31T12:00:00-08:00"}'], ["--encode"]
+    for option in ("--epoch-unit seconds", "--local-zone Europe/Berlin"):
+        code, said = topic.produce(lines, *options)
+        assert (code, option in said) == (1, True), said
+        options += option.split()
+    assert topic.produce(lines, *options)[0] == 0
+    assert topic.decoded() == ['{"at": "2026-01-31T12:00:00+00:00", "local": "2026-01-31T21:00:00"}']
 
 
 def test_strings_of_json_do_not_become_numbers(topic: Topic) -> None:
@@ -217,4 +283,4 @@ def test_a_spreadsheet_with_decimal_commas_and_its_own_times(topic: Topic) -> No
     code, said = topic.produce(rows, *options, "--encode", "--decimal-comma")
     assert [json.loads(line) for line in topic.decoded()] == [{"price": "1234.50", "at": "2026-01-31T14:30:00+00:00"}]
     assert code == 1
-    assert all(part in said for part in ("cut to microseconds", "cut to milliseconds", "line 3 has the at")), said
+    assert said.startswith("penstock: line 3 has the at"), said

@@ -33,9 +33,7 @@ def entries(
     `groups` are the lines as they arrived together. A None after each group says that all input so far was read.
     """
     number, has_parts = 0, parser.has_parts
-    last = b"none"
     for group in groups:
-        last = group[-1] if group else last
         for number, line in enumerate(group, number + 1):  # noqa: B020  it goes on from the group before
             if number < from_line:
                 continue
@@ -48,8 +46,6 @@ def entries(
                 raise InputError(number, str(error)) from error
             yield InputRecord(number, *parts)
         yield None
-    if not has_parts and not last.strip() and number >= from_line:
-        progress.notes["blank"] = f"line {number}, the last one, is blank; blank lines are records too"
 
 
 def lines(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:

@@ -1,8 +1,8 @@
 """Reads CSV for `penstock produce`: each row becomes a record (an "entry"), with its cells as a JSON object. Pure.
 
 The header row (`head`) has the names of the columns, and rows above it are "titles". All cells become JSON strings, and
-may contain line breaks in quotes. A None among the entries means that the next read may block. Doubts about the input
-become "notes", which the command prints as warnings at its end.
+may contain line breaks in quotes. A None among the entries means that the next read may block. A row with two meanings
+is refused, with the option that says which is meant.
 """
 
 import csv
@@ -42,14 +42,22 @@ class CsvHeader(NamedTuple):
     """The number of lines before the first row of data."""
 
 
+def column_index(names: Sequence[str], wanted: str) -> int | None:
+    """Return where the column with this name is, or else the only one that has it in other letter case."""
+    if wanted in names:
+        return names.index(wanted)
+    alike = [index for index, name in enumerate(names) if name.casefold() == wanted.casefold()]
+    return alike[0] if len(alike) == 1 else None
+
+
 def find_head(
     lines: Iterator[str], wanted: Sequence[str], separator: str | None, progress: InputProgress, skip_lines: int = 0
 ) -> CsvHeader | None:
     """Read up to the first row that has the wanted columns. Returns None if there is no row. Raises InputError."""
     lines, lines_read, separator = _after_sep_line(lines, separator)
-    titles = 0
+    titles: dict[int, str] = {}
     problem: InputError | None = None
-    while titles < MAX_TITLES and (line := next(lines, "")):
+    while len(titles) < MAX_TITLES and (line := next(lines, "")):
         if (is_blank := not line.strip().strip(SEPARATORS)) or lines_read < skip_lines:
             lines_read += 1
             progress.skipped += is_blank
@@ -61,20 +69,35 @@ def find_head(
             # An open quote may have used up further lines, and a line with all wanted names is no title.
             if line.count('"') % 2 or all(name in line for name in wanted):
                 raise
-            problem, lines_read, titles = problem or error, lines_read + 1, titles + 1
+            problem, lines_read = problem or error, lines_read + 1
+            titles[lines_read] = line
             continue
-        missing = next((name for name in wanted if name not in head.names), None)
+        missing = next((name for name in wanted if column_index(head.names, name) is None), None)
         if missing is None:
-            progress.titles += titles
+            if problem and any(_may_be_row(title, head) for title in titles.values()):
+                raise InputError(problem.line, f"{problem.message}; {_if_names(head.line)}")
+            progress.titles += len(titles)
             return _checked(head)
         columns = ", ".join(map(repr, head.names))
         problem = problem or InputError(head.line, f"has no column {missing!r}; its columns are {columns}")
-        if len(head.names) > 1 and {name.casefold() for name in wanted} <= {name.casefold() for name in head.names}:
-            raise problem  # this is the header row in other letter case, not a title
-        lines_read, titles = head.lines, titles + 1
+        lines_read, titles[head.line] = head.lines, line
     if problem or progress.titles:
         raise problem or InputError(None, f"no row with the names of columns follows --skip-lines {skip_lines}")
     return None
+
+
+def _may_be_row(text: str, head: CsvHeader) -> bool:
+    """Return whether a line above the header row fills as many cells as that, and so is not left out unasked."""
+    try:
+        filled = [cell for cell in _cells(text, head.separator) if cell.strip()]
+    except csv.Error:  # a cell is too long
+        return False
+    return len(filled) >= max(2, len([name for name in head.names if name]))
+
+
+def _if_names(line: int) -> str:
+    """Say how to read a file whose header row is in this line. It is the answer to every doubt about titles."""
+    return f"if line {line} names the columns, add --skip-lines {line - 1}"
 
 
 def _after_sep_line(lines: Iterator[str], separator: str | None) -> tuple[Iterator[str], int, str | None]:
@@ -152,7 +175,7 @@ def _cells(text: str, separator: str, *, strict: bool = False) -> list[str]:
 # ---- Detects a file that seems to have one column, but whose rows hold a separator: its header is probably a title.
 #
 # The file may really have one column, so it is never read in another way. It is refused if the first rows show a
-# separator; otherwise the summary mentions the doubt.
+# separator.
 
 ROWS_AHEAD = 2 * MAX_TITLES
 _USUAL = SEPARATORS + "|\x01\x1f"
@@ -163,39 +186,38 @@ _OPENS = re.compile(f'(?:^|[{SEPARATORS}])"')  # a quote that begins a cell
 _SHOWN = 40
 
 
-def suspects(name: str) -> str:
+def suspects(name: str, first_row: str = "") -> str:
     """Return the characters that might be separators in a file whose header has only this one name."""
-    return _USUAL + "".join(one for one in _RARE if one in name)
+    names = name if _NOT_IN_NAMES.search(first_row) else name + first_row
+    return _USUAL + "".join(one for one in _RARE if one in names)
 
 
 def first_rows(lines: Iterator[tuple[str, bool]], separators: str) -> list[str]:
-    """Read the lines that have arrived, and wait for more only while they hold separators or nothing.
+    """Read the lines that have arrived, and wait for more only while they are blank or the last holds a separator.
 
     Each of `lines` comes with a flag that says whether reading the next one may block.
     """
     rows: list[str] = []
+    is_plain = False
     for line, is_last_yet in lines:
         rows.append(line)
-        is_plain = line.strip() and not any(one in line for one in separators)
+        if line.strip():
+            is_plain = not any(one in line for one in separators)
         if len(rows) == ROWS_AHEAD or (is_last_yet and is_plain):
             break
     return rows
 
 
-def check_single_column(head: CsvHeader, lines: Sequence[str], separators: str) -> None:
-    """Raise InputError if, from some line on, at least three in four of these lines have several cells."""
+def check_single_column(head: CsvHeader, lines: Sequence[str], given_separator: str | None) -> None:
+    """Raise InputError if, from some line on, at least half of these lines have several cells."""
     rows = {number: row for number, row in _numbered_rows(lines, head.lines + 1) if row.strip().strip(SEPARATORS)}
+    separators = given_separator or suspects(head.names[0], next(iter(rows.values()), ""))
     for separator in sorted(separators, key=lambda one: -sum(one in line for line in lines)):
         # The rows with several cells. The first of them must be near enough to the top to be the real header.
         cells_by_line = {number: width for number, line in rows.items() if (width := width_of(line, separator)) > 1}
         from_first_wide = [number for number in rows if cells_by_line and number >= min(cells_by_line)]
         is_near = len(rows) - len(from_first_wide) < MAX_TITLES
-        if (
-            cells_by_line
-            and is_near
-            and len(cells_by_line) >= min(2, len(rows))
-            and 4 * len(cells_by_line) >= 3 * len(from_first_wide)
-        ):
+        if cells_by_line and is_near and len(cells_by_line) >= max(min(2, len(rows)), len(from_first_wide) / 2):
             ((width, _),) = Counter(reversed(cells_by_line.values())).most_common(1)
             line = next(number for number in cells_by_line if cells_by_line[number] == width)
             raise InputError(line, f"has {width} cells instead of 1; {_advice(head, line, width, separator)}")
@@ -211,49 +233,14 @@ def _numbered_rows(lines: Sequence[str], first: int) -> Iterator[tuple[int, str]
             row, begins = "", number + 1
 
 
-def title_advice(head: CsvHeader, line: int) -> str:
-    """Say how to read a file in which this line names the columns."""
-    title = head.separator.join(head.names)
-    shown = repr(title if len(title) <= _SHOWN else f"{title[:_SHOWN]}…")
-    return f"if {shown} in line {head.line} is a title, and line {line} names the columns, add --skip-lines {line - 1}"
-
-
 def _advice(head: CsvHeader, line: int, width: int, separator: str) -> str:
     option = f"--delimiter {shell_word(separator)}"
     if width_of(head.names[0], separator) == width:
         several_columns = f"if {separator!r} separates the cells, add {option}"
     else:
-        several_columns = title_advice(head, line) + ("" if separator in SEPARATORS else f" {option}")
+        several_columns = _if_names(line) + ("" if separator in SEPARATORS else f" {option}")
     one_column = "put its texts in quotes" if separator == head.separator else f"add --skip-lines {head.line - 1}"
     return f"{several_columns}. If there is only one column, and {separator!r} is in its texts, {one_column}"
-
-
-class CsvSeparatorCounter:
-    """A counter of the rows that hold each separator."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._separators = suspects(name) + " " * (" " in name)
-        self._holding: Counter[str] = Counter()
-        self._rows = 0
-
-    def add(self, text: str) -> None:
-        """Count a row."""
-        if not self._rows and not _NOT_IN_NAMES.search(text):
-            self._separators += "".join(one for one in _RARE if one in text and one not in self._separators)
-        self._rows += 1
-        for one in self._separators:
-            if one in text:
-                self._holding[one] += 1
-
-    def note(self) -> str:
-        """Return what the user should know of the rows so far, or nothing."""
-        return "".join(
-            f"the input was read as the one column {self._name!r}, although {count:,} of {self._rows:,} rows hold "
-            f"{separator!r}: --skip-lines leaves out a title, and --delimiter names what separates cells"
-            for separator, count in self._holding.most_common(1)
-            if 2 * count >= self._rows and count >= min(2, self._rows)
-        )
 
 
 # ---- The rows, as entries.
@@ -289,19 +276,16 @@ def entries(
         return
     progress.separator = head.separator
     is_guess = not columns.given and skip_lines is None
-    if is_guess and (data_like := _like_data(head.names)):
-        progress.notes["names"] = f"line {head.line} was read as names, but has {data_like[:_SHOWN]!r}: {_OR_DATA}"
-    # With a single column, `tally` counts the rows that hold a separator: the header may really be a title.
-    tally = CsvSeparatorCounter(head.names[0]) if len(head.names) == 1 else None
-    if tally and is_guess and not columns.names:
-        separators = separator or suspects(head.names[0])
-        lines.ahead = first_rows(((line, lines.is_last_yet) for line in lines), separators)
-        check_single_column(head, lines.ahead, separators)
-    try:
-        yield from _rows(lines, head, _CsvRowConverter(head, columns, tally), progress, from_line)
-    finally:
-        if tally:
-            progress.notes["separators"] = tally.note()
+    is_named = any(not _VALUE.fullmatch(name) for name in columns.names)  # the user knows a name in this row
+    if is_guess and not is_named and (data_like := _like_data(head.names)):
+        example = ",".join(f"c{number}" for number in range(1, len(head.names) + 1))
+        as_data = f"if it is data, name the columns, as in --columns {example}"
+        what = f"should name the columns, but has {data_like[:_SHOWN]!r}"
+        raise InputError(head.line, f"{what}: {as_data}; {_if_names(head.line)}")
+    if is_guess and len(head.names) == 1:
+        lines.ahead = first_rows(((line, lines.is_last_yet) for line in lines), separator or suspects(head.names[0]))
+        check_single_column(head, lines.ahead, separator)
+    yield from _rows(lines, head, _CsvRowConverter(head, columns, is_guess=is_guess), progress, from_line)
 
 
 def _given_head(
@@ -311,7 +295,7 @@ def _given_head(
     rest, sep_lines, separator = _after_sep_line(iter(lines), separator)
     for lines_read, line in enumerate(rest, sep_lines):
         if lines_read >= skip_lines and line.strip():
-            lines.ahead, text = [line], line if columns.has_quoting else line.replace('"', "'")
+            lines.ahead, text = [line], line.replace('"', "'") if columns.quoting is False else line
             separator = separator or _separator(text, lines_read + 1, len(columns.given))
             return CsvHeader(list(columns.given), separator, is_spaced=False, line=0, lines=lines_read)
         progress.skipped += not line.strip()
@@ -335,27 +319,25 @@ def _like_data(names: Sequence[str]) -> str:
 def _rows(
     lines: "_CsvLineIterator", head: CsvHeader, converter: "_CsvRowConverter", progress: InputProgress, from_line: int
 ) -> Iterator[InputRecord | None]:
-    header_lines = head.lines
-    quote = '"' if converter.columns.has_quoting else None
+    header_lines, quoting = head.lines, converter.columns.quoting
+    quote = None if quoting is False else '"'
     rows = csv.reader(lines, delimiter=head.separator, skipinitialspace=head.is_spaced, strict=True, quotechar=quote)
-    row_line, repeated_headers, first_note, joined_surplus = header_lines + 1, 0, "", 0
+    row_line = header_lines + 1
     names = frozenset(head.names if len(head.names) > 1 else ()) - {""}  # a single column may well hold its own name
     folded = frozenset(map(str.casefold, names))
     try:
         for row in rows:
-            is_header = bool(row) and (row[0].strip().casefold() in folded or not names.isdisjoint(row))
-            is_header = is_header and converter.takes_header(row_line, row, progress)
+            has_names = bool(row) and (row[0].strip().casefold() in folded or not names.isdisjoint(row))
+            is_header = has_names and converter.takes_header(row)
             if row_line < from_line:
                 pass
             elif is_header:
-                repeated_headers += 1
-                progress.notes["repeated"] = _repeated_names_note(repeated_headers)
+                progress.repeated_headers += 1
             elif any(map(str.strip, row)):
-                # A stray quote joins rows into one. Warn if at least half of the multi-line rows look like that.
-                if header_lines + rows.line_num > row_line:
-                    note = _joined_rows_note(row, head.separator, row_line)
-                    first_note, joined_surplus = first_note or note, joined_surplus + (1 if note else -1)
-                    progress.notes["joined"] = first_note if joined_surplus >= 0 else ""
+                if has_names:
+                    converter.check_no_other_header(row_line, row)
+                if header_lines + rows.line_num > row_line and quoting is None:
+                    _check_not_joined(row, head, row_line)
                 yield converter.entry(row_line, row)
             else:
                 progress.skipped += 1
@@ -363,19 +345,21 @@ def _rows(
             if lines.is_last_yet:
                 yield None
     except csv.Error as error:
-        raise InputError(row_line, _problem(error) + _OR_TEXT * converter.columns.has_quoting) from error
+        raise InputError(row_line, _problem(error) + _OR_TEXT * (quoting is None)) from error
 
 
-def _joined_rows_note(row: Sequence[str], separator: str, line: int) -> str:
-    """Return a note if most lines of a row would be whole rows without the quotes, else nothing."""
+def _check_not_joined(row: Sequence[str], head: CsvHeader, line: int) -> None:
+    """Refuse a row of several lines if most of them would be whole rows without the quotes, which may be stray ones."""
+    separator = head.separator
+    if separator != "\t":  # unlike a tab, it is usual in texts
+        if any('"' in cell for cell in row if "\n" in cell or "\r" in cell):
+            return  # the writer has doubled these quotes, so it knows what quotes mean
+        if not head.is_spaced:
+            row = [cell.replace(f"{separator} ", "") for cell in row]  # punctuation, as in "Springfield, IL"
     widths = [text.count(separator) + 1 for text in re.findall("[^\r\n]+", separator.join(row))]
-    note = f"a quote in line {line} makes one record of what looks like {len(widths):,} rows{_OR_TEXT}"
-    return note if len(row) > 1 and widths.count(len(row)) >= max(2, len(widths) / 2) else ""
-
-
-def _repeated_names_note(rows: int) -> str:
-    these, end = ("1 row repeats", "is no record") if rows == 1 else (f"{rows:,} rows repeat", "are no records")
-    return f"{these} the names of the columns, as in files that were joined, and {end}"
+    if len(head.names) > 1 and sum(width in (len(row), len(head.names)) for width in widths) >= max(2, len(widths) / 2):
+        what = f"has a quote that makes one record of what looks like {len(widths):,} rows"
+        raise InputError(line, f"{what}{_OR_TEXT}; if they enclose cells, add --quoting")
 
 
 class _CsvLineIterator:
@@ -404,13 +388,16 @@ class _CsvLineIterator:
 class _CsvRowConverter:
     """A converter of rows to records, by the columns of one file."""
 
-    def __init__(self, head: CsvHeader, columns: ColumnMapping, tally: CsvSeparatorCounter | None) -> None:
+    def __init__(self, head: CsvHeader, columns: ColumnMapping, *, is_guess: bool) -> None:
         self._names = names = head.names
         self._head = head
-        self._tally = tally
+        self._is_guess = is_guess
+        """Whether no option has said which row names the columns."""
         self._order: list[int] | None = None
         """Where each column is in the present rows, if a later header row has changed that."""
-        self._column_indexes = {name: index for index, name in enumerate(names)}
+        self._column_indexes = {
+            name: index for name in columns.names if (index := column_index(names, name)) is not None
+        }
         self.columns = columns
         fields = (encode_basestring(name).replace("%", "%%") + ":%s" for name in names)
         self._form = "{" + ",".join(fields) + "}"
@@ -418,24 +405,35 @@ class _CsvRowConverter:
         wants_only_key = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
         self._only_key = self._column_indexes[columns.key[0]] if wants_only_key else None
         """The index of the key's column, if no other column is wanted. This is a fast path for most files."""
+        key_and_time = (*columns.key, columns.timestamp) if columns.key and columns.timestamp is not None else ()
+        self._key_and_time = [self._column_indexes[name] for name in key_and_time]
+        """The indexes of the columns of the key and the time, if records have both."""
 
-    def takes_header(self, line: int, row: list[str], progress: InputProgress) -> bool:
+    def takes_header(self, row: list[str]) -> bool:
         """Return whether a row has the names of the columns, as in joined files. Later rows are read in its order."""
-        names, known = _names(row), self._names
-        if len(set(map(str.casefold, known))) == len(known):
-            names, known = list(map(str.casefold, names)), list(map(str.casefold, known))
+        names, known = self._compared(row)
         if sorted(names) != sorted(known):
-            # A name counts for more in another column than its own, where data is less likely to have it.
-            shared = sum(2 + (known.index(name) != index) for index, name in enumerate(names) if name and name in known)
-            if shared > len(known) and not any(map(_VALUE.fullmatch, names)):
-                text = f"line {line} was read as data, but may name other columns, as in files that were joined"
-                progress.notes.setdefault("other names", text)
             return False
         self._order = None if names == known else [names.index(name) for name in known]
-        if self._order is not None:
-            text = f"line {line} names the columns in another order, and the rows after it were read in that order"
-            progress.notes.setdefault("order", text)
         return True
+
+    def check_no_other_header(self, line: int, row: list[str]) -> None:
+        """Refuse a row with most of the names of the columns: a file with other columns may begin there."""
+        names, known = self._compared(row)
+        # A name counts for more in another column than its own, where data is less likely to have it.
+        shared = sum(2 + (known.index(name) != index) for index, name in enumerate(names) if name and name in known)
+        if self._is_guess and shared > len(known) and not any(map(_VALUE.fullmatch, names)):
+            as_data = f"if it is data, add --skip-lines {self._head.line - 1}"
+            raise InputError(
+                line, f"may name other columns, as in files that were joined: {_if_names(line)}; {as_data}"
+            )
+
+    def _compared(self, row: list[str]) -> tuple[list[str], list[str]]:
+        """Return a row as names, and the names of the columns. Letter case counts only if it tells columns apart."""
+        names, known = _names(row), self._names
+        if len(set(map(str.casefold, known))) == len(known):
+            return list(map(str.casefold, names)), list(map(str.casefold, known))
+        return names, known
 
     def entry(self, line: int, row: list[str]) -> InputRecord:
         """Make an entry of a row."""
@@ -443,11 +441,12 @@ class _CsvRowConverter:
             row = self._fitted(line, row)
         if self._order is not None:
             row = [row[index] for index in self._order]
-        if self._tally is not None:
-            self._tally.add(row[0])
         value = (self._form % tuple(map(encode_basestring, row))).encode()
         if self._only_key is not None:
             return InputRecord(line, row[self._only_key].encode(), value)
+        if self._key_and_time and not any(row[index].strip() for index in self._key_and_time):
+            advice = f"give it one of them, or leave it out by going on with --from-line {line + 1}"
+            raise InputError(line, f"has neither a key nor a time, like a row of totals or units: {advice}")
         try:
             return self.columns.entry(line, value, lambda name: row[self._column_indexes[name]])
         except ColumnError as error:
@@ -459,7 +458,7 @@ class _CsvRowConverter:
         if len(row) < width or any(row[width:]):
             hint = "cells that contain separators or line breaks need quotes"
             if not self.columns.names and not self.columns.given and line - self._head.lines <= MAX_TITLES:
-                hint += f"; {title_advice(self._head, line)}"
+                hint += f"; {_if_names(line)}"
             raise InputError(line, f"has {len(row)} cells instead of {width}; {hint}")
         return row[:width]
 

@@ -1,47 +1,40 @@
-"""Encodes the JSON or CSV of `produce --encode` with the topic's schemas, and finds records that lack them."""
+"""Encodes the JSON or CSV of `produce --encode` with the topic's schemas, and refuses records that lack them."""
 
 import contextlib
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 
 from penstock.client import Admin, InvalidSchemaError, UnknownSchemaError
 from penstock.client.cli.records.input.entries import InputError, InputProgress, InputRecord
-from penstock.client.schemas.codec import SchemaText, head_of
-from penstock.client.schemas.json_values import Loss, json_encoder
+from penstock.client.schemas.codec import NotFramedError, SchemaText, head_of, id_of
+from penstock.client.schemas.field_values import UNSAID, Notation
+from penstock.client.schemas.json_values import json_encoder
 from penstock.client.schemas.registry import SchemaRegistryClient
 from penstock.protocol.printable import printable, shell_word
 from penstock.protocol.reasons import Reason
 
 _MAY_GROUP_THOUSANDS = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
+_DECIMAL = re.compile(r"\s*[+-]?[0-9]*\.[0-9]+\s*")
 _NO_INTEGER = re.compile(rb"\s*-?[0-9]+[.eE][0-9.eE+-]+\s*")
-MAX_LOSS_NOTES = 20
-"""At most this many fields are named for what they did not hold."""
 
 
 class InputEncoder:
     """The encoder of keys or values with one schema. Its methods raise ValueError."""
 
-    def __init__(self, schema_id: int, schema: SchemaText, *, decimal_comma: bool = False) -> None:
+    def __init__(self, schema_id: int, schema: SchemaText, notation: Notation = UNSAID) -> None:
         from penstock.client.schemas.cells import CellParser  # noqa: PLC0415 - it imports the codecs
 
-        self._losses: list[Loss] = []
-        self._noted: set[str] = set()
-        self._head, self._encode = head_of(schema_id), json_encoder(schema, self._losses)
-        self._cells, self._decimal_comma = CellParser(schema, decimal_comma=decimal_comma), decimal_comma
+        self._head, self._encode = head_of(schema_id), json_encoder(schema, notation)
+        self._cells = CellParser(schema, notation)
         whole = self._cells.whole
-        is_misread = decimal_comma or (schema.format == "avro" and not whole.takes_fractions)
+        is_misread = notation.decimal_comma or (schema.format == "avro" and not whole.takes_fractions)
         self._reads_points = bool(whole.parsers) and is_misread
         """Whether a cell like 1.000 is never taken for JSON, in which it is 1."""
-
-    def note_losses(self, line: int, progress: InputProgress) -> None:
-        """Note what the fields did not hold of the last key or value, once for each field."""
-        for loss in self._losses:
-            if loss.field not in self._noted and len(self._noted) < MAX_LOSS_NOTES:
-                self._noted.add(loss.field)
-                note = f"{progress.place(line)}: {printable(str(loss))}; later values are treated alike"
-                progress.notes[note] = note
+        self._knows_points = notation.decimal_comma or notation.point is not None
+        self._with_decimal_points: set[str | None] = set()
+        """The columns in which a number like 2.5 has shown what the point is. None is a whole key or value."""
 
     def of_json(self, text: bytes) -> bytes:
         """Encode a JSON text."""
@@ -51,8 +44,10 @@ class InputEncoder:
         """Encode a key, which is JSON or bare text."""
         return _encoded_key(self.of_json, key)
 
-    def of_cell(self, usual: Callable[[bytes], bytes], cell: bytes) -> bytes:
+    def of_cell(self, usual: Callable[[bytes], bytes], separator: str, cell: bytes) -> bytes:
         """Encode a cell of CSV that is a whole key or value: in the usual way if it fits, or else by its type."""
+        if self._doubts_points(separator):
+            self._check_point(None, cell.decode())
         try:
             if not (self._reads_points and _NO_INTEGER.fullmatch(cell)):
                 return usual(cell)
@@ -61,19 +56,28 @@ class InputEncoder:
                 raise  # it says what is wrong inside the JSON
         return self.of_json(self._cells.json_of_cell(cell.decode()))
 
-    def of_row(self, line: int, progress: InputProgress, text: bytes) -> bytes:
+    def of_row(self, separator: str, text: bytes) -> bytes:
         """Encode a row of CSV, which is a JSON object of strings."""
         row = json.loads(text)
-        data = self.of_json(self._cells.json_of_row(row))
-        # Spreadsheets write semicolons where the comma is the decimal mark.
-        may_group = progress.separator == ";" and not self._decimal_comma and "thousands" not in progress.notes
-        for name, cell in row.items() if may_group else ():
-            if _MAY_GROUP_THOUSANDS.fullmatch(cell) and self._cells.column(name).parsers:
-                progress.notes["thousands"] = (
-                    f"line {line} has {cell!r} in column {name!r}, which was read with a decimal point: "
-                    "if points in this input group thousands, remove them"
-                )
-        return data
+        for name, cell in row.items() if self._doubts_points(separator) else ():
+            self._check_point(name, cell)
+        return self.of_json(self._cells.json_of_row(row))
+
+    def _doubts_points(self, separator: str) -> bool:
+        return separator == ";" and not self._knows_points  # spreadsheets write it where the comma is the decimal mark
+
+    def _check_point(self, column: str | None, cell: str) -> None:
+        """Refuse a number like 1.250, unless its column has shown that it has decimal points."""
+        if "." not in cell or column in self._with_decimal_points:
+            return
+        if not (self._cells.whole if column is None else self._cells.column(column)).takes_fractions:
+            return
+        if _MAY_GROUP_THOUSANDS.fullmatch(cell):
+            where = "its cell" if column is None else f"column {column!r}"
+            meanings = f"--point thousands if that is {cell.strip().replace('.', '')}, or else --point decimal"
+            raise ValueError(f"{where} has {cell!r}, which has two meanings between semicolons: add {meanings}")
+        if _DECIMAL.fullmatch(cell):
+            self._with_decimal_points.add(column)
 
 
 Encoders = Mapping[str, InputEncoder]
@@ -86,7 +90,7 @@ async def latest_ids(admin: Admin, topic: str) -> dict[str, int]:
     return {part: versions[-1].id for part in ("key", "value") if (versions := subjects.get(f"{topic}-{part}"))}
 
 
-async def encoders_of(admin: Admin, topic: str, *, decimal_comma: bool = False) -> Encoders:
+async def encoders_of(admin: Admin, topic: str, notation: Notation) -> Encoders:
     """Return the encoders of a topic. Raises UnknownSchemaError if it has no schema, and other PenstockErrors."""
     ids = await latest_ids(admin, topic)
     if not ids:
@@ -97,31 +101,42 @@ async def encoders_of(admin: Admin, topic: str, *, decimal_comma: bool = False) 
     registry, encoders = SchemaRegistryClient(caller.open_session(), caller.timeout_ms), {}
     for part, schema_id in ids.items():
         try:
-            encoders[part] = InputEncoder(schema_id, await registry.schema(schema_id), decimal_comma=decimal_comma)
+            encoders[part] = InputEncoder(schema_id, await registry.schema(schema_id), notation)
         except ValueError as error:
             raise InvalidSchemaError(Reason.INVALID_SCHEMA, f"schema {schema_id} cannot be used: {error}") from error
     return encoders
 
 
 def encoded(
-    entries: Iterable[InputRecord | None], encoders: Encoders, progress: InputProgress, *, has_value_column: bool
+    entries: Iterable[InputRecord | None],
+    encoders: Encoders,
+    progress: InputProgress,
+    *,
+    has_value_column: bool = False,
+    skips_blank: bool = False,
 ) -> Iterator[InputRecord | None]:
-    """Encode keys and values, and skip blank lines. Raises InputError for the first one that does not fit."""
+    """Encode keys and values. Raises InputError for the first one that does not fit.
+
+    `skips_blank` is for input whose lines are nothing but values.
+    """
+    keys, values = encoders.get("key"), encoders.get("value")
     for entry in entries:
         if entry is None:
             yield None
-        elif entry.key is None and entry.value is not None and not entry.value.strip():
+        elif skips_blank and entry.value is not None and not entry.value.strip():
             progress.skipped += 1
         else:
-            line, key, value, is_csv = entry.line, entry.key, entry.value, progress.separator is not None
-            if key is not None and (keys := encoders.get("key")):
-                key = _encoded(line, "key", key, partial(keys.of_cell, keys.of_key) if is_csv else keys.of_key)
-                keys.note_losses(line, progress)
-            if value is not None and (values := encoders.get("value")):
-                of_cell, of_row = partial(values.of_cell, values.of_json), partial(values.of_row, line, progress)
-                of_csv = of_cell if has_value_column else of_row
-                value = _encoded(line, "value", value, of_csv if is_csv else values.of_json)
-                values.note_losses(line, progress)
+            line, key, value, separator = entry.line, entry.key, entry.value, progress.separator
+            if key is not None and keys:
+                of_key = partial(keys.of_cell, keys.of_key, separator) if separator else keys.of_key
+                key = _encoded(line, "key", key, of_key)
+            if value is not None and values:
+                of_value: Callable[[bytes], bytes] = values.of_json
+                if separator and has_value_column:
+                    of_value = partial(values.of_cell, values.of_json, separator)
+                elif separator:
+                    of_value = partial(values.of_row, separator)
+                value = _encoded(line, "value", value, of_value)
             yield entry._replace(key=key, value=value)
 
 
@@ -161,17 +176,23 @@ def _encoded_compactly(encode: Callable[[bytes], bytes], data: bytes) -> bytes:
     )
 
 
-def noting_plain(
-    entries: Iterable[InputRecord | None], topic: str, progress: InputProgress
-) -> Iterator[InputRecord | None]:
-    """Pass the entries for a topic with a schema on. Note the first value that does not begin with a schema's id."""
-    rest = iter(entries)
-    for entry in rest:
+def refusing_plain(entries: Iterable[InputRecord | None], parts: Collection[str]) -> Iterator[InputRecord | None]:
+    """Pass the entries for a topic whose "key" or "value" has a schema. Raises InputError for one that is not encoded.
+
+    Tombstones pass, and so do exported records, since a copy keeps what its source had.
+    """
+    for entry in entries:
+        if entry is not None and not entry.is_exported:
+            for part in parts:
+                _check_encoded(entry.line, part, getattr(entry, part))
         yield entry
-        if entry is not None and entry.value and entry.value[0]:
-            progress.notes["schema"] = (
-                f"topic {topic!r} has a schema, but {progress.place(entry.line)} is not encoded with one, so its "
-                "consumers may fail on it. --encode encodes JSON with the topic's schema"
-            )
-            break
-    yield from rest
+
+
+def _check_encoded(line: int, part: str, data: bytes | None) -> None:
+    try:
+        if data is not None:
+            id_of(data)
+    except NotFramedError:
+        what = f"has a {part} that is not encoded with the topic's schema, so consumers would stop at it"
+        advice = "add --encode to encode JSON or CSV, or --encoding binary if the topic has mixed records"
+        raise InputError(line, f"{what}: {advice}") from None

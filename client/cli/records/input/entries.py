@@ -6,14 +6,16 @@ An entry is a record to publish, with its line number: an `InputRecord`.
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from functools import partial
 from typing import NamedTuple
 
 from penstock.client.cli.records.lines import Headers
-from penstock.client.date_formats import DateError, parse_timestamp
+from penstock.client.date_formats import DateError, parse_date
 from penstock.client.places import AmbiguousTimeError, PositionSyntaxError, parse_moment
+from penstock.client.schemas.field_values import EpochUnit, since_1970
 from penstock.protocol.limits import MAX_RECORDS_SIZE
 
 MAX_ENTRY_BYTES = MAX_RECORDS_SIZE
@@ -31,6 +33,8 @@ class InputRecord(NamedTuple):
     headers: Headers = ()
     partition: int | None = None
     timestamp_ms: int | None = None
+    is_exported: bool = False
+    """Whether `penstock consume` has written it."""
 
 
 class InputError(ValueError):
@@ -38,6 +42,7 @@ class InputError(ValueError):
 
     def __init__(self, line: int | None, message: str) -> None:
         super().__init__(f"line {line} {message}" if line else message)
+        self.message = message
         self.line = line
         """The line at which to resume, or None if the input itself failed."""
 
@@ -55,10 +60,10 @@ class InputProgress:
     """Whether several records may begin on one line, so that a line number does not say where to resume."""
     titles: int = 0
     """The number of rows above the header row."""
+    repeated_headers: int = 0
+    """The number of rows that repeat the header row, as in files that were joined."""
     files: Sequence[str] = ()
     """Names of the files, if each is an entry."""
-    notes: dict[str, str] = field(default_factory=dict)
-    """Warnings about input that may have been misread, by kind. An empty note is not shown."""
     separator: str | None = None
     """What separates the cells, once the input is known to be CSV."""
 
@@ -107,6 +112,7 @@ MIN_TIMESTAMP_MS = 100_000_000_000
 MAX_TIMESTAMP_MS = 99_999_999_999_999
 """A number outside this range (the years 1973 to 5138) is not a time in ms, but one in seconds or µs."""
 _EPOCH, _MS = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
+_NUMBER = re.compile(r" *-?[0-9]+(?:\.[0-9]+)? *")
 
 Cell = Callable[[str], str | None]
 """A function that returns the text of a column, or None if it is null. It raises ColumnError."""
@@ -130,10 +136,10 @@ class ColumnMapping:
     """A column with this text is null."""
     given: Sequence[str] = ()
     """The column names for a CSV file without a header row."""
-    has_quoting: bool = True
-    """If False, a quote in CSV is an ordinary character."""
-    notes: dict[str, str] = field(default_factory=dict, compare=False)
-    """Gets a warning if a time is cut, as `InputProgress.notes`."""
+    quoting: bool | None = None
+    """If False, a quote in CSV is an ordinary character. None means that quotes enclose cells, unless in doubt."""
+    epoch_unit: EpochUnit | None = None
+    """What a number in the column of the time counts. None means ms, unless in doubt."""
 
     @property
     def names(self) -> list[str]:
@@ -147,17 +153,17 @@ class ColumnMapping:
             cell = partial(self._marked, cell)
         value = whole if self.value is None else _encoded(cell(self.value))
         partition = None if self.partition is None else _partition(self.partition, cell(self.partition))
-        timestamp = None if self.timestamp is None else self._time(line, self.timestamp, cell(self.timestamp))
+        timestamp = None if self.timestamp is None else self._time(self.timestamp, cell(self.timestamp))
         headers = [(name, _encoded(cell(name))) for name in self.headers]
         return InputRecord(line, self._key(cell), value, headers, partition, timestamp)
 
-    def _time(self, line: int, name: str, text: str | None) -> int | None:
-        timestamp, is_cut = _timestamp(name, text)
-        if is_cut and "timestamp" not in self.notes:
-            self.notes["timestamp"] = (
-                f"line {line} has the {name} {text!r}, but the timestamps of records are cut to milliseconds"
-            )
-        return timestamp
+    def _time(self, name: str, text: str | None) -> int | None:
+        if text is None or self.epoch_unit is None or not _NUMBER.fullmatch(text):
+            return _timestamp(name, text)
+        try:
+            return since_1970(Decimal(text), self.epoch_unit, EpochUnit.MILLISECONDS)
+        except ValueError as error:
+            raise ColumnError(f"has the {name} {text!r}, which {error}") from error
 
     def _marked(self, cell: Cell, name: str) -> str | None:
         text = cell(name)
@@ -186,24 +192,24 @@ def _partition(name: str, text: str | None) -> int | None:
     return int(text)
 
 
-def _timestamp(name: str, text: str | None) -> tuple[int | None, bool]:
-    """Return the ms since 1970, and whether the text has finer digits."""
+def _timestamp(name: str, text: str | None) -> int | None:
+    """Return the ms since 1970. Finer digits are cut."""
     time = (text or "").strip()
     if not time:
-        return None, False
+        return None
     cause = ""
     digits = time.removesuffix(".0")  # pandas writes this in a column that has gaps
     try:
         if not digits.isdecimal():
-            moment, finer_digits, _ = parse_timestamp(time)
-            ms, rest = divmod((moment if moment.tzinfo else moment.replace(tzinfo=UTC)) - _EPOCH, _MS)
-            return ms, bool(rest or finer_digits)
+            return (parse_date(time) - _EPOCH) // _MS
         if MIN_TIMESTAMP_MS <= (ms := parse_moment(f"@{digits}", 0)) <= MAX_TIMESTAMP_MS:
-            return ms, False
+            return ms
     except DateError as error:
         cause = f", which {error}" if str(error) else ""
     except AmbiguousTimeError as error:
         cause = f", which {error.cause}"
     except PositionSyntaxError:
         pass
-    raise ColumnError(f"has the {name} {text!r}{cause}; times must be in ms since 1970, or like 2026-01-31T12:00:00Z")
+    forms = "times must be in ms since 1970, or like 2026-01-31T12:00:00Z"
+    advice = "; --epoch-unit says what another number counts" if _NUMBER.fullmatch(time) else ""
+    raise ColumnError(f"has the {name} {text!r}{cause}; {forms}{advice}")

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from penstock.client.cli.records.input import by_line, csv_rows, json_objects
-from penstock.client.cli.records.input.csv_rows import SEPARATORS
+from penstock.client.cli.records.input.csv_rows import SEPARATORS, column_index
 from penstock.client.cli.records.input.entries import (
     MAX_ENTRY_BYTES,
     ColumnMapping,
@@ -154,7 +154,7 @@ class InputSource:
             progress.files = [str(path or "standard input") for path in self.files]
             return whole(self.files, self.parser.key, progress)
         chunks = chunks_of(self.files[0], progress)
-        if self.encoding != BINARY:
+        if self.encoding != BINARY or self.form is not InputFormat.LINES:
             # Lines with a --delimiter are not decompressed: each record may be a compressed value by itself.
             chunks = unpacked(chunks, decompresses=self.form is not InputFormat.LINES or self.delimiter is None)
         if self.form is InputFormat.LINES:
@@ -171,7 +171,8 @@ class InputSource:
         return self._structured(chunks, progress)
 
     def _structured(self, chunks: Iterator[bytes], progress: InputProgress) -> Iterator[InputRecord | None]:
-        text = as_utf8(chunks, self.encoding, must_be_text=True)
+        # These formats are always text. For them, "binary" only says that records need no schema.
+        text = as_utf8(chunks, None if self.encoding == BINARY else self.encoding, must_be_text=True)
         form = self.form
         if form is InputFormat.AUTO:
             form, text = (InputFormat.CSV, text) if self._option_of_csv() else _found(text)
@@ -205,13 +206,12 @@ class InputSource:
             self.delimiter is not None or self.from_line > 1 or self.encoding not in {None, BINARY}
         ):
             return "--whole-file", "sends files as they are: --delimiter, --encoding and --from-line do not apply"
-        if self.encoding == BINARY and self.form is not InputFormat.LINES:
-            return "--encoding", f"{self.form} is text, not {BINARY}"
         return self._problem_of_csv() or self._problem_of_delimiter()
 
     def _option_of_csv(self) -> str | None:
         """Return the name of a given option that only CSV has, or None."""
-        used = {"--columns": self.columns.given, "--no-quoting": not self.columns.has_quoting}
+        quoting = self.columns.quoting
+        used = {"--columns": self.columns.given, "--quoting": quoting, "--no-quoting": quoting is False}
         return "--skip-lines" if self.skip_lines is not None else next(filter(used.get, used), None)
 
     def _problem_of_csv(self) -> tuple[str, str] | None:
@@ -221,7 +221,7 @@ class InputSource:
         given = self.columns.given
         if "" in given or len(set(given)) < len(given):
             return "--columns", "needs a name of its own for each column, as in id,day,price"
-        missing = [name for name in self.columns.names if given and name not in given]
+        missing = [name for name in self.columns.names if given and column_index(given, name) is None]
         return ("--columns", f"has no column {missing[0]!r}") if missing else None
 
     def _problem_of_delimiter(self) -> tuple[str, str] | None:

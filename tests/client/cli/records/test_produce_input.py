@@ -176,7 +176,6 @@ def test_a_form_that_cannot_be_found(trial: Trial) -> None:
         (["--whole-file", "--key", "k", "--property", "null.marker=NULL"], "null.marker"),
         (["--input", "csv", "--delimiter", "::"], "one character"),
         (["--input", "json", "--delimiter", ","], "--input json"),
-        (["--input", "csv", "--encoding", "binary"], "--encoding"),
         (["--input", "penstock", "--key", "a"], "each record has its own"),
         (["--input", "csv", "--whole-file"], "--whole-file"),
         (["--partition-column", "a"], "--input csv"),
@@ -203,20 +202,22 @@ def test_a_title_is_named_with_the_way_to_leave_it_out(trial: Trial, title: str,
     lines = str(title.count("\n"))
     refused = trial(data, "--input", "csv", code=1)
     assert refused["records"] == 0
-    assert "if 'Orders' in line 1 is a title" in refused["error"]["message"]
-    assert f"add --skip-lines {lines}." in refused["error"]["message"]
-    for options in (("--skip-lines", lines), ("--key", "who")):
+    assert f"names the columns, add --skip-lines {lines}." in refused["error"]["message"]
+    is_like_a_row = "Shop" in title
+    if is_like_a_row:
+        assert f"--skip-lines {lines}" in trial(data, "--input", "csv", "--key", "who", code=1)["error"]["message"]
+    for options in (("--skip-lines", lines), ("--key", "who", *("--skip-lines", lines) * is_like_a_row)):
         assert [one["value"] for one in trial(data, "--input", "csv", *options)["first"]] == [
             '{"who":"ida","what":"tea"}'
         ]
 
 
-@pytest.mark.parametrize("title", ["Orders, new; all", '"Orders" of today', "Orders, all, new"])
+@pytest.mark.parametrize("title", ["Orders, new; all", '"Orders" of today', "Orders, all, new, paid"])
 def test_a_title_that_has_separators_or_is_no_csv(trial: Trial, title: str) -> None:
-    data = f"{title}\nwho;what\nida;tea\n".encode()
+    data = f"{title}\nwho;what;n\nida;tea;1\n".encode()
     assert "--skip-lines" in trial(data, "--input", "csv", code=1)["error"]["message"]
     for options in (("--skip-lines", "1"), ("--key", "who")):
-        assert trial(data, "--input", "csv", *options)["first"][0]["value"] == '{"who":"ida","what":"tea"}'
+        assert trial(data, "--input", "csv", *options)["first"][0]["value"] == '{"who":"ida","what":"tea","n":"1"}'
 
 
 @pytest.mark.parametrize("separator", ["|", ":", "^"])
@@ -225,15 +226,12 @@ def test_an_unusual_separator_is_named(trial: Trial, separator: str) -> None:
     assert f"if {separator!r} separates the cells" in trial(data, "--input", "csv", code=1)["error"]["message"]
 
 
-@pytest.mark.parametrize("options", [("--skip-lines", "0"), ("--key", "note"), ("--delimiter", ",")])
-def test_one_column_that_holds_a_separator_is_never_silent(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: tuple[str, ...]
-) -> None:
-    (tmp_path / "notes").write_text("note\na;b\nc;d\n")
-    assert run(["produce", "t", str(tmp_path / "notes"), "--dry-run", "--input", "csv", *options]) == 0
-    written = capsys.readouterr()
-    assert '{"note":"c;d"}' in written.out
-    assert "the one column 'note', although 2 of 2 rows hold ';'" in written.err
+@pytest.mark.parametrize("options", [(), ("--key", "note")])
+def test_one_column_that_holds_a_separator_needs_an_option(trial: Trial, options: tuple[str, ...]) -> None:
+    data = b"note\na;b\nc;d\n"
+    assert trial(data, "--input", "csv", *options, code=1)["error"]["message"].endswith("add --skip-lines 0")
+    for said in (("--skip-lines", "0"), ("--delimiter", ",")):
+        assert trial(data, "--input", "csv", *options, *said)["first"][1]["value"] == '{"note":"c;d"}'
 
 
 def test_one_column_with_a_separator_here_and_there(trial: Trial) -> None:
@@ -270,10 +268,9 @@ def test_one_column_is_no_title_for_lines_within_a_cell_or_far_below(trial: Tria
         ("http://a\nhttp://b\n", None),
     ],
 )
-def test_a_title_above_rare_separators_or_with_a_footer_is_not_silent(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], rows: str, separator: str | None
+def test_a_title_above_rare_separators_or_with_a_footer_is_refused(
+    trial: Trial, rows: str, separator: str | None
 ) -> None:
-    (tmp_path / "orders").write_bytes(f"Orders\n{rows}".encode())
-    assert run(["produce", "t", str(tmp_path / "orders"), "--dry-run", "--input", "csv"]) == 0
-    told = capsys.readouterr().err
-    assert f"rows hold {separator!r}" in told if separator else "rows hold" not in told
+    shown = trial(f"Orders\n{rows}".encode(), "--input", "csv", code=1 if separator else 0)
+    assert shown["records"] == (0 if separator else 2)
+    assert not separator or "if line 2 names the columns, add --skip-lines 1" in shown["error"]["message"]

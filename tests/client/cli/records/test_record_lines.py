@@ -38,7 +38,7 @@ def test_every_record_comes_back_whole_from_one_line(record: Record, encoding: B
     assert line.endswith(b"\n")
     assert len(line.splitlines()) == 1
     there = JsonLineRecord(record.key, record.value, record.headers, record.partition, record.timestamp_ms)
-    assert decode_json_line(line) == there
+    assert decode_json_line(line) == there._replace(is_exported=True)
 
 
 def test_only_the_value_is_needed() -> None:

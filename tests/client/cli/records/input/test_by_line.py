@@ -27,11 +27,9 @@ def test_all_ends_of_lines(size: int, end: bytes) -> None:
     assert list(chain.from_iterable(lines_with_ends(_cut(data, size))))[2] == b"\x85b\x0b" + end
 
 
-def test_a_blank_line_at_the_end_is_a_record_and_is_pointed_out() -> None:
-    reading = InputProgress()
-    found = entries([[b"a", b""]], LineParser.of((), None), reading)
+def test_a_blank_line_at_the_end_is_a_record() -> None:
+    found = entries([[b"a", b""]], LineParser.of((), None), InputProgress())
     assert [entry.value for entry in found if entry] == [b"a", b""]
-    assert list(reading.notes.values()) == ["line 2, the last one, is blank; blank lines are records too"]
 
 
 def test_lines_are_there_as_soon_as_they_arrive() -> None:

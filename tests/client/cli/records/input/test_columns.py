@@ -15,7 +15,7 @@ def test_each_part_of_a_record() -> None:
     assert columns.entry(7, b"v", ROW.__getitem__) == InputRecord(7, b"1", b"v", headers, 3, 1_769_857_200_000)
     assert columns.names == ["a", "p", "t", "b", "d"]
     assert ColumnMapping(timestamp="ms").entry(1, b"", ROW.__getitem__).timestamp_ms == 1_769_857_200_000
-    assert ColumnMapping((), "c", "d").entry(1, b"", ROW.__getitem__)[4:] == (None, None)
+    assert ColumnMapping((), "c", "d").entry(1, b"", ROW.__getitem__)[4:6] == (None, None)
 
 
 def test_one_column_can_be_the_value() -> None:

@@ -1,6 +1,7 @@
-"""What the reader of the input guesses is told, and an option says it instead. Ordinary files get no note."""
+"""Input with two meanings is refused, and an option says which is meant. Ordinary files need none."""
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -33,24 +34,30 @@ def values(records: list[Any]) -> list[Any]:
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_a_quote_that_swallows_rows_is_told(read: Read, end: str) -> None:
-    records, told = read(SWALLOWING.replace("\n", end))
-    assert len(records) == 2
-    assert "a quote in line 2 makes one record of what looks like 3 rows" in told
-    records, told = read(SWALLOWING.replace("\n", end), "--no-quoting")
+def test_a_quote_that_swallows_rows_is_refused(read: Read, end: str) -> None:
+    text = SWALLOWING.replace("\n", end)
+    records, told = read(text, code=1)
+    assert records == []
+    assert "line 2 has a quote that makes one record of what looks like 3 rows" in told
+    assert all(f"add {option}" in told for option in ("--quoting", "--no-quoting"))
+    records, told = read(text, "--no-quoting")
     assert [row["says"] for row in values(records)] == ['"so it begins', "and goes on", 'to the end"', '5" pipe']
     assert told == ""
+    assert len(read(text, "--quoting")[0]) == 2
 
 
-@pytest.mark.parametrize("other", ['3\t"a\t1\n4\tb\n5\tc"\t2\n', '3\t"a\nb"\t2\n'])
-def test_another_quote_with_a_short_row_does_not_hide_the_note(read: Read, other: str) -> None:
-    head, joined = "id\ttext\tn\n", '1\t"hi\t5\n2\tbar"\t7\n'
-    assert "a quote in line 2 makes one record" in read(head + joined + other)[1]
-    assert "makes one record" in read(head + other + joined)[1]
-
-
-def test_a_short_row_among_the_swallowed_ones_does_not_hide_the_note(read: Read) -> None:
-    assert "looks like 3 rows" in read('id\ttext\tn\n3\t"a\t1\n4\tb\n5\tc"\t2\n')[1]
+@pytest.mark.parametrize("separator", ["\t", ",", ";"])
+@pytest.mark.parametrize(
+    ("rows", "line"),
+    [
+        ('1|"hi|5\n2|bar"|7\n', 2),
+        ('3|"a\nb"|2\n1|"hi|5\n2|bar"|7\n', 4),
+        ('3|"a|1\n4|b\n5|c"|2\n', 2),
+        ('1|"a|\n2|b|\n3|c|4"\n', 2),
+    ],
+)
+def test_stray_quotes_are_found_beside_other_rows(read: Read, rows: str, line: int, separator: str) -> None:
+    assert f"line {line} has a quote that makes" in read(f"id|text|n\n{rows}".replace("|", separator), code=1)[1]
 
 
 @pytest.mark.parametrize("cell", ['"open', '"a" b'])
@@ -76,15 +83,17 @@ def test_an_error_of_quotes_names_the_option(read: Read, cell: str) -> None:
         "2026-01-01,2026-01-02,2026-01-03,x",
     ],
 )
-def test_names_that_look_like_data_are_told(read: Read, row: str) -> None:
-    told = read(f"{row}\n")[1]
-    assert "line 1 was read as names" in told
-    assert "--columns" in told
-    assert read(f"{row}\n", "--skip-lines", "0") == ([], "")
+def test_names_that_look_like_data_are_refused(read: Read, row: str) -> None:
+    told = read(f"{row}\n", code=1)[1]
+    assert "line 1 should name the columns" in told
+    as_data, as_names = re.findall(r"(--[a-z-]+) ([\w,]+)", told)
+    assert len(read(f"{row}\n", *as_data)[0]) == 1
+    assert read(f"{row}\n", *as_names) == ([], "")
 
 
-def test_names_that_look_like_data_are_told_with_a_key_too(read: Read) -> None:
-    assert "line 1 was read as names" in read("17,2026-01-02\n18,2026-01-03\n", "--key", "17")[1]
+def test_a_key_shows_the_row_of_names_unless_it_looks_like_data_too(read: Read) -> None:
+    assert "line 1 should name" in read("17,2026-01-02\n18,2026-01-03\n", "--key", "17", code=1)[1]
+    assert values(read("id,10,20\na,b,c\n", "--key", "id")[0]) == [{"id": "a", "10": "b", "20": "c"}]
 
 
 @pytest.mark.parametrize(
@@ -102,16 +111,53 @@ def test_names_that_look_like_data_are_told_with_a_key_too(read: Read) -> None:
         'id,address,zip\n1,"Main St 1\nSpringfield, IL",7\n',
         'id,address\n1,"Main St\nSpringfield, IL"\n2,"Elm St\nSalem"\n3,"Oak St\nSalem, OR, US"\n',
         'id,note\n1,"ends its line\n"\n',
+        'id,json\n1,"{""a"":1,\n""b"":2,\n""c"":3}"\n',
         'note\n"two\nlines"\n',
     ],
 )
-def test_ordinary_files_get_no_note(read: Read, text: str) -> None:
+def test_ordinary_files_need_no_option(read: Read, text: str) -> None:
     assert read(text)[1] == ""
 
 
-def test_each_kind_of_note_is_told(read: Read) -> None:
-    told = read('7\tb\n1\t"x\n2\ty"\n7\tb\n')[1]
-    assert [part in told for part in ("read as names", "a quote in line 2", "repeats the names")] == [True] * 3
+@pytest.mark.parametrize("options", [(), ("--columns", "CUSTOMER,At", "--skip-lines", "1")])
+def test_a_column_is_found_in_other_letter_case(read: Read, options: tuple[str, ...]) -> None:
+    (record,) = read("CUSTOMER,At\nada,2026-01-31\n", "--key", "customer", "--timestamp-column", "at", *options)[0]
+    assert (record["key"], record["timestamp_ms"]) == ("ada", 1_769_817_600_000)
+    assert values([record]) == [{"CUSTOMER": "ada", "At": "2026-01-31"}]
+
+
+def test_letter_case_tells_columns_apart(read: Read) -> None:
+    assert read("ID,id\na,b\n", "--key", "id")[0][0]["key"] == "b"
+    assert "has no column 'Id'" in read("ID,id\na,b\n", "--key", "Id", code=1)[1]
+
+
+def test_rows_above_a_wanted_name_are_not_taken_for_titles(read: Read) -> None:
+    text = "who,kind\nada,staff\nbob,customer\neve,staff\n"
+    records, told = read(text, "--key", "customer", code=1)
+    assert records == []
+    assert "line 1 has no column 'customer'" in told
+    assert "if line 3 names the columns, add --skip-lines 2" in told
+    assert len(read(text, "--key", "customer", "--skip-lines", "2")[0]) == 1
+    assert len(read("Details,,Values\ncustomer,item,n\nada,tea,1\n", "--key", "customer")[0]) == 1
+
+
+def test_a_row_of_units_or_totals_is_refused(read: Read) -> None:
+    text, options = "who,at,sum\n,,EUR\nada,,1\n,2026-01-31,2\n, ,3\n", ("--key", "who", "--timestamp-column", "at")
+    told = read(text, *options, code=1)[1]
+    assert "line 2 has neither a key nor a time" in told
+    assert "--from-line 3" in told
+    records, told = read(text, *options, "--from-line", "3", code=1)
+    assert [record["line"] for record in records] == [3, 4]
+    assert "line 5 has neither a key nor a time" in told
+    assert len(read(text, "--key", "who")[0]) == 4
+
+
+def test_a_column_of_times_may_count_another_unit(read: Read) -> None:
+    text, options = "at,n\n1769860800.2509,1\n2026-01-31,2\n", ("--timestamp-column", "at")
+    assert "--epoch-unit" in read(text, *options, code=1)[1]
+    records, _ = read(text, *options, "--epoch-unit", "seconds")
+    assert [record["timestamp_ms"] for record in records] == [1_769_860_800_250, 1_769_817_600_000]
+    assert "outside the years" in read("at,n\n1769860800000,1\n", *options, "--epoch-unit", "seconds", code=1)[1]
 
 
 @pytest.mark.parametrize("form", ["csv", "auto"])
@@ -138,10 +184,6 @@ def test_given_names_get_the_separator_that_fits_them(read: Read, text: str, nam
     assert ([list(row.values()) for row in values(records)], told) == (rows, "")
 
 
-def test_one_given_name_for_rows_of_several_cells_is_told(read: Read) -> None:
-    assert "2 of 2 rows hold ','" in read("1,2\n3,4\n", "--columns", "x")[1]
-
-
 @pytest.mark.parametrize(
     ("options", "form", "code", "told"),
     [
@@ -150,6 +192,12 @@ def test_one_given_name_for_rows_of_several_cells_is_told(read: Read) -> None:
         (("--columns", "a,b", "--key", "c"), "csv", 2, "has no column 'c'"),
         (("--columns", "a,b"), "json", 2, "applies to --input csv"),
         (("--no-quoting",), "lines", 2, "applies to --input csv"),
+        (("--quoting",), "json", 2, "applies to --input csv"),
+        (("--point", "decimal"), "csv", 2, "needs --input csv and --encode"),
+        (("--point", "decimal", "--decimal-comma", "--encode"), "csv", 2, "no decimal mark"),
+        (("--epoch-unit", "seconds"), "csv", 2, "needs --encode or --timestamp-column"),
+        (("--local-zone", "UTC"), "csv", 2, "needs --encode"),
+        (("--local-zone", "Europe/Nowhere", "--encode"), "csv", 2, "does not know"),
         (("--columns", "a,b,c"), "csv", 1, "line 1 has 2 cells instead of 3"),
         ((), "csv", 1, "name the columns with --columns"),
     ],

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli.records.input.entries import ColumnMapping, InputProgress
+from penstock.client.cli.records.input.entries import ColumnMapping, InputError, InputProgress
 from penstock.client.cli.records.input.source import InputFormat, InputSource
 from penstock.client.cli.records.input.text import as_utf8
 from penstock.client.cli.records.lines import LineParser
@@ -13,21 +13,19 @@ from penstock.client.cli.records.lines import LineParser
 pytestmark = pytest.mark.long
 
 
-def _read(folder: Path, data: bytes, form: InputFormat) -> tuple[list[tuple[bytes | None, bytes | None]], list[str]]:
+def _read(folder: Path, data: bytes, form: InputFormat, **options: int) -> tuple[list[tuple], int]:
+    """Return the keys and values, and the number of rows that repeat the names."""
     (file := folder / "joined").write_bytes(data)
     is_lines, progress = form is InputFormat.LINES, InputProgress()
-    source = InputSource(
-        [file], LineParser(b":" if is_lines else None), ColumnMapping(() if is_lines else ["who"]), form
-    )
-    return [(one.key, one.value) for one in source.entries(progress) if one], list(
-        filter(None, progress.notes.values())
-    )
+    parser, columns = LineParser(b":" if is_lines else None), ColumnMapping(() if is_lines else ["who"])
+    source = InputSource([file], parser, columns, form, **options)
+    return [(one.key, one.value) for one in source.entries(progress) if one], progress.repeated_headers
 
 
 @pytest.mark.parametrize("codec", ["utf-8-sig", "utf-16"])
 def test_a_later_mark_is_no_part_of_a_key(tmp_path: Path, codec: str) -> None:
     joined = "ida:tea\r\n".encode(codec) + "ida:cake\r\n".encode(codec)
-    assert _read(tmp_path, joined, InputFormat.LINES) == ([(b"ida", b"tea"), (b"ida", b"cake")], [])
+    assert _read(tmp_path, joined, InputFormat.LINES) == ([(b"ida", b"tea"), (b"ida", b"cake")], 0)
 
 
 def test_a_later_mark_in_json(tmp_path: Path) -> None:
@@ -50,20 +48,19 @@ def test_bytes_that_are_not_known_to_be_text_stay() -> None:
 @pytest.mark.parametrize("codec", ["utf-8", "utf-8-sig"])
 def test_the_names_of_the_columns_are_no_record(tmp_path: Path, codec: str) -> None:
     files = [f'"who", what\n{who}, tea\n'.encode(codec) for who in ("ida", "who", "bob")]
-    records, notes = _read(tmp_path, b"".join(map(gzip.compress, files)), InputFormat.CSV)
+    records, repeated = _read(tmp_path, b"".join(map(gzip.compress, files)), InputFormat.CSV)
     assert [key for key, _ in records] == [b"ida", b"who", b"bob"]
-    assert notes == ["2 rows repeat the names of the columns, as in files that were joined, and are no records"]
+    assert repeated == 2
 
 
 def test_a_single_column_may_hold_its_name(tmp_path: Path) -> None:
-    assert _read(tmp_path, b"who\nwho\n", InputFormat.CSV) == ([(b"who", b'{"who":"who"}')], [])
+    assert _read(tmp_path, b"who\nwho\n", InputFormat.CSV) == ([(b"who", b'{"who":"who"}')], 0)
 
 
 @pytest.mark.parametrize("names", [b"amount,who", b"Amount,WHO"])
 def test_a_later_file_may_have_its_columns_in_another_order(tmp_path: Path, names: bytes) -> None:
-    records, notes = _read(tmp_path, b"who,amount\na,1\n%s\n2,b\nwho,amount\nc,3\n" % names, InputFormat.CSV)
+    records, _ = _read(tmp_path, b"who,amount\na,1\n%s\n2,b\nwho,amount\nc,3\n" % names, InputFormat.CSV)
     assert records == [(who, b'{"who":"%s","amount":"%d"}' % (who, n)) for n, who in enumerate((b"a", b"b", b"c"), 1)]
-    assert "line 3 names the columns in another order" in " ".join(notes)
 
 
 def test_the_order_of_columns_holds_when_reading_resumes(tmp_path: Path) -> None:
@@ -72,11 +69,14 @@ def test_the_order_of_columns_holds_when_reading_resumes(tmp_path: Path) -> None
     assert [one.value for one in source.entries(InputProgress()) if one] == [b'{"who":"c","amount":"3"}']
 
 
-@pytest.mark.parametrize(("row", "is_noted"), [(b"total,who,at", True), (b"who,17,at", False), (b"who,tea,now", False)])
-def test_a_row_with_some_of_the_names_is_noted(tmp_path: Path, row: bytes, is_noted: bool) -> None:
-    records, notes = _read(tmp_path, b"who,amount,at\na,1,now\n%s\n" % row, InputFormat.CSV)
-    assert (len(records), any("line 3 was read as data" in note for note in notes)) == (2, is_noted)
+@pytest.mark.parametrize("row", [b"who,17,at", b"who,tea,now"])
+def test_data_may_have_some_of_the_names(tmp_path: Path, row: bytes) -> None:
+    assert len(_read(tmp_path, b"who,amount,at\na,1,now\n%s\n" % row, InputFormat.CSV)[0]) == 2
 
 
-def test_one_of_two_names_in_the_other_column_is_noted(tmp_path: Path) -> None:
-    assert "line 3 was read as data" in _read(tmp_path, b"who,amount\na,1\ntotal,who\n", InputFormat.CSV)[1][0]
+@pytest.mark.parametrize("data", [b"who,amount,at\na,1,now\ntotal,who,at\n2,b,now\n", b"who,n\na,1\ntotal,who\n2,b\n"])
+def test_a_row_with_most_of_the_names_is_refused(tmp_path: Path, data: bytes) -> None:
+    with pytest.raises(InputError, match=r"line 3 may name other columns.*--skip-lines 2; .* --skip-lines 0"):
+        _read(tmp_path, data, InputFormat.CSV)
+    assert [key for key, _ in _read(tmp_path, data, InputFormat.CSV, skip_lines=2, from_line=3)[0]] == [b"b"]
+    assert len(_read(tmp_path, data, InputFormat.CSV, skip_lines=0)[0]) == 3

@@ -26,7 +26,8 @@ def _read(
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
 def test_quotes_separators_and_ends_of_lines(size: int, end: str, separator: str) -> None:
     rows = [["customer", "note"], ['"ada-1"', f'"two;{end}{end}and, a\t"'], ["bob-2", '"say ""hi"""']]
-    read = _read(end.join(separator.join(row) for row in rows), size=size)
+    columns = ColumnMapping(("customer",), quoting=True if separator == "\t" else None)  # these lines look like rows
+    read = _read(end.join(separator.join(row) for row in rows), columns, size=size)
     assert [(entry.line, entry.key) for entry in read] == [(2, b"ada-1"), (5, b"bob-2")]
     values = [json.loads(entry.value or b"") for entry in read]
     assert values[0] == {"customer": "ada-1", "note": f"two;{end}{end}and, a\t"}
@@ -42,8 +43,8 @@ def test_a_row_is_there_as_soon_as_it_arrives() -> None:
     reading = InputProgress()
     arriving = batches(entries(iter([[b"customer\n"], [b"a\n", b"\n"], [b"b\n"]]), CUSTOMER, reading))
     assert [entry.key for entry in next(arriving)] == [b"a"]
-    assert reading.skipped == 1
     assert [entry.key for entry in next(arriving)] == [b"b"]
+    assert reading.skipped == 1
 
 
 def test_what_spreadsheets_add() -> None:
@@ -90,7 +91,6 @@ def test_nothing_but_a_header_and_nothing_at_all() -> None:
     ("text", "told"),
     [
         ("order;note\na;b\n", "line 1 has no column 'customer'; its columns are 'order', 'note'"),
-        ("Customer,Kind\nada,customer\nbob,x\n", "line 1 has no column 'customer'; its columns are 'Customer', 'Kind'"),
         ('"customer\na\n' + "b\n" * 200, "line 1 begins a cell in quotes that does not end"),
         ("customer,a,a\n1,2,3\n", "line 1 has two columns 'a'"),
         ("customer,a;b\n", "line 1 can be separated by ';' and by ','"),
