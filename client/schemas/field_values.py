@@ -29,6 +29,12 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_S = 86_400
 _DAYS = range((date.min - _EPOCH.date()).days, (date.max - _EPOCH.date()).days + 1)
 """The days since 1970 that are in the years 1 to 9999."""
+_RECENT = {
+    f"{local}timestamp-{unit}": range(10 ** (9 + digits), 10 ** (10 + digits))
+    for local in ("", "local-")
+    for unit, digits in SECOND_DIGITS.items()
+}
+"""The numbers of each type of timestamp from 2001 to 2286, about which there is no doubt."""
 _Parsed = TypeVar("_Parsed")
 
 
@@ -125,6 +131,8 @@ def avro_timestamp(text: str, logical: str, local_zone: tzinfo | None) -> dateti
 
 def check_count(number: int, logical: str) -> None:
     """Refuse a number for a date, a time of day or a timestamp of Avro that seems to count something else."""
+    if number in _RECENT.get(logical, ()):
+        return
     digits = str(number)
     if logical == "date":
         if spells_a_date(digits):

@@ -294,13 +294,7 @@ def _message_kind(message: Any) -> Any:
 def _protobuf_scalar(kind: str, value: Any) -> Any:
     """Return a value for Protobuf's parser. What that refuses by itself stays as it is."""
     if isinstance(value, str):
-        if kind == "timestamp":
-            return field_values.protobuf_timestamp(value)
-        if kind == "bytes" and not PROTOBUF_BYTES.fullmatch("".join(value.splitlines())):
-            raise ValueError("is no base64")
-        if (kind != "long" and kind not in _LARGEST) or (number := _quoted_number(value)) is None:
-            return value
-        value = number
+        return _protobuf_text(kind, value)
     if isinstance(value, bool) and (kind in _LARGEST or kind == "enum"):
         raise ValueError(f"is no {kind}")
     if type(value) not in _NUMBERS:
@@ -312,6 +306,15 @@ def _protobuf_scalar(kind: str, value: Any) -> Any:
         if type(value) is not int:
             raise ValueError("is no whole number of 64 bits")
     return value
+
+
+def _protobuf_text(kind: str, text: str) -> Any:
+    if kind == "timestamp":
+        return field_values.protobuf_timestamp(text)
+    if kind == "bytes" and not PROTOBUF_BYTES.fullmatch("".join(text.splitlines())):
+        raise ValueError("is no base64")
+    number = _quoted_number(text) if kind == "long" or kind in _LARGEST else None
+    return text if number is None else _protobuf_scalar(kind, number)
 
 
 def _quoted_number(text: str) -> int | JsonNumber | None:
