@@ -303,7 +303,7 @@ async def test_ctrl_c_during_produce_waits_for_what_was_sent(penstock: Penstock)
     await asyncio.wait_for(appended.wait(), WAIT_S)
     process.send_signal(signal.SIGINT)
     _, err = await process.communicate()
-    assert process.returncode == 1
+    assert process.returncode == 130
     assert b"interrupted after line 1" in err
     assert b"1 of 1 records acknowledged" in err
 
