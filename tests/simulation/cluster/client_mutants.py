@@ -47,9 +47,13 @@ def _never_given_up(self: Any, now_ms: float, trouble: PenstockError | None = No
     return []
 
 
-def _one_offset_a_batch(self: Any, batch: PendingBatch, answer: pb.BatchAppended, *, append_time: bool) -> None:
+def _one_offset_a_batch(_: Any, batch: PendingBatch, answer: pb.BatchAppended, *, append_time: bool) -> None:
     for waiter, stamp in zip(batch.waiters, batch.stamps, strict=True):
-        self._tell(waiter, Delivery(batch.lane.topic, batch.lane.partition, answer.base_offset, stamp), None)
+        delivery = Delivery(batch.lane.topic, batch.lane.partition, answer.base_offset, stamp)
+        if callable(waiter):
+            waiter(delivery, None)
+        elif waiter is not None and not waiter.done():
+            waiter.set_result(delivery)
 
 
 def _no_answer_is_a_failure(*_: object, unknown: bool) -> PenstockError:
