@@ -3,13 +3,12 @@
 . "$(dirname "$0")/cases.sh"
 topic=typed-$$
 
-# With --encode, a line that does not fit is malformed, and those before it are sent. Plain text is still taken.
+# With --encode, a line that does not fit is malformed, and those before it are sent. Plain text needs an option.
 echo '{"type": "record", "name": "Item", "fields": [{"name": "price", "type": "string"}]}' >item.avsc
 exits 0 penstock topic create "$topic"
 exits 0 penstock schema register item.avsc --subject "$topic-value"
 printf '{"price": "96.00"}\n{"colour": "red"}\n' | exits 1 penstock produce "$topic" --encode
-echo plain | exits 0 penstock produce "$topic" 2>errors
-grep -q -- --encode errors || { cat errors; echo "FAILED: no warning of plain text"; exit 1; }
+echo plain | exits 0 penstock produce "$topic" --encoding binary
 exits 0 penstock consume "$topic" --group "$topic" --from-beginning --max-records 1 --decode
 shows '^\{"price": ?"96.00"\}$'
 

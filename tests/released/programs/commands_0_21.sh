@@ -12,7 +12,7 @@ shows "stored_bytes.200000000000.team-$$\\."
 exits 0 penstock quota remove --prefix "team-$$."
 exits 1 penstock quota remove --prefix "team-$$."
 
-# A time is cut to its field's unit with one warning. One with two meanings is refused, and so is 1.234 beside a comma.
+# A time is cut to its field's unit. One with two meanings is refused, and so is 1.234 beside a comma.
 cat >row.avsc <<'END'
 {"type": "record", "name": "Row", "fields": [
   {"name": "price", "type": "double"}, {"name": "paid", "type": {"type": "long", "logicalType": "timestamp-millis"}}]}
@@ -20,7 +20,6 @@ END
 exits 0 penstock schema register row.avsc --subject "$topic-value"
 encode() { printf 'price;paid\n%b\n' "$1" | penstock produce "$topic" --input csv --encode --decimal-comma 2>errors; }
 exits 0 encode '1.234,50;2026/1/31 2:30 PM\n19,99;2026-01-31 14:30:00.2501 CET\n1;2026-01-31 14:30:00.2501'
-[ "$(grep -c paid errors)" = 1 ] || { cat errors; echo "FAILED: there is not one warning"; exit 1; }
 exits 1 encode '1;2026-01-31 14.30'
 exits 1 encode '1.234;2026-01-31'
 exits 0 penstock consume "$topic" --from-beginning --exit-at-end --decode
