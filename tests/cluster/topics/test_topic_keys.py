@@ -300,7 +300,7 @@ async def impatiently(copier: TopicCopier, run, **options) -> None:
     await run(copier, **options | {"patience_s": 0})
 
 
-def test_a_copy_that_a_trim_has_passed_stays_incomplete(penstock: Commands, boot: str) -> None:
+def test_a_copy_that_a_trim_has_passed_stays_incomplete_until_that_is_accepted(penstock: Commands, boot: str) -> None:
     def copy(code: int) -> tuple[int, int, bool]:
         found = penstock.run("topic", "copy", "trimmed", "gapped", "--format", "json", code=code).json
         return found["records"], found["lost_offsets"], found["is_complete"]
@@ -323,6 +323,8 @@ def test_a_copy_that_a_trim_has_passed_stays_incomplete(penstock: Commands, boot
         assert copy(10) == (1, 3, False)
     again = penstock.run("topic", "copy", "trimmed", "gapped", code=10)
     assert "gapped lacks 3 offsets" in again.err
+    penstock.run(*shlex.split(re.findall("`penstock (.*?)`", again.err)[0]))
+    assert copy(0) == (0, 0, True)
     assert values(boot, "gapped") == [b"1", b"2", b"5", b"7"]
 
 
