@@ -37,7 +37,7 @@ from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
-from penstock.client.schemas.schema import Schema
+from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import serializer_of
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
@@ -158,8 +158,8 @@ class Producer(BlockingRecordSender[V, K]):
         transaction_timeout_ms: int = DEFAULT_TRANSACTION_TIMEOUT_MS,
         client_id: str | None = None,
         tracing: bool = False,
-        value_schema: type[V] | Schema[V] | None = None,
-        key_schema: type[K] | Schema[K] | None = None,
+        value_schema: SchemaArgument[V] = None,
+        key_schema: SchemaArgument[K] = None,
     ) -> None:
         super().__init__(not_open("Producer", is_async=False))
         self.encode_with(serializer_of(key_schema, value_schema))

@@ -25,7 +25,7 @@ from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.transaction_offsets import TransactionOffsets
 from penstock.client.records import CommitPoint, Isolation, K, Record, TopicPartition, V
-from penstock.client.schemas.schema import Schema
+from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import DeserializerSettings, OnUndecodable
 from penstock.client.tasks import cancelled_afterwards
 
@@ -61,8 +61,8 @@ class ConsumerBase(Generic[V, K]):
         credentials: grpc.ChannelCredentials | None = None,
         address_map: Mapping[str, str] | None = None,
         auto_offset_reset: Literal["earliest", "latest", "error"] | None = None,
-        value_schema: type[V] | Schema[V] | None = None,
-        key_schema: type[K] | Schema[K] | None = None,
+        value_schema: SchemaArgument[V] = None,
+        key_schema: SchemaArgument[K] = None,
         on_undecodable: OnUndecodable = "error",
         queue: str | None = None,
         ordered: bool | None = None,

@@ -65,7 +65,8 @@ class Consumer(ConsumerBase[V, K]):
     - `rack`: where the consumer runs, as the nodes' setting `rack` names it; Kafka's `client.rack`. It then reads from
       an in-sync replica in that rack if there is one, and gets records up to 20 ms later.
     - `value_schema`, `key_schema`: what values and keys are, instead of bytes: a dataclass, a pydantic model, a
-      generated protobuf class, or a `Schema`.
+      generated protobuf class, or a `Schema`. A dictionary gives each topic its own, as in
+      `{"invoices": Invoice, "totals": Total}`, and other topics then have bytes.
     - `on_undecodable`: what happens with a record that does not fit: "error" raises UndecodableRecordError, once, and
       the next poll goes on after it. "skip" leaves the record out, and logs it. "raw" gives it out with its bytes.
     - `auto_offset_reset`: deprecated; where to go on after records were deleted. Use `start`.

@@ -34,7 +34,7 @@ from penstock.client.producer.transaction import ProducerTransactionDependencies
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.producer.transaction_offsets import TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
-from penstock.client.schemas.schema import Schema
+from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import RecordSerializer, serializer_of
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.compression import COMPRESSIONS
@@ -84,7 +84,8 @@ class Producer(RecordSender[V, K]):
     - `client_id`: the program's name. Limits can be set for this name (docs/security.md).
     - `tracing`: make a span of OpenTelemetry for each record (docs/tracing.md).
     - `value_schema`, `key_schema`: what values and keys are, instead of bytes: a dataclass, a pydantic model, a
-      generated protobuf class, or a `Schema`. It is registered with the first record of a topic.
+      generated protobuf class, or a `Schema`. It is registered with the first record of a topic. A dictionary gives
+      each topic its own, as in `{"invoices": Invoice, "totals": Total}`, and other topics then have bytes.
     """
 
     def __init__(  # noqa: PLR0913 - the settings, by keyword
@@ -107,8 +108,8 @@ class Producer(RecordSender[V, K]):
         transaction_timeout_ms: int = DEFAULT_TRANSACTION_TIMEOUT_MS,
         client_id: str | None = None,
         tracing: bool = False,
-        value_schema: type[V] | Schema[V] | None = None,
-        key_schema: type[K] | Schema[K] | None = None,
+        value_schema: SchemaArgument[V] = None,
+        key_schema: SchemaArgument[K] = None,
     ) -> None:
         self.config = ProducerConfig(
             acks=acks,
@@ -210,6 +211,10 @@ class Producer(RecordSender[V, K]):
     def has_schemas(self) -> bool:
         """Whether keys or values are objects instead of bytes."""
         return self._writing is not None
+
+    def has_schema_for(self, topic: str) -> bool:
+        """Return whether the keys or values of this topic are objects instead of bytes."""
+        return self._writing is not None and self._writing.has_schema(topic)
 
     def _check_request_id(self, request_id: str) -> None:
         """See RecordSender."""

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, make_dataclass
 from functools import partial
 from pathlib import Path
@@ -253,9 +254,14 @@ async def test_process_treats_them_like_records_that_cannot_be_parsed(bootstrap:
     letters = f"{topic}-letters"
     async with Admin(bootstrap) as admin:
         await admin.create_topic(letters)
-    for policy, expected in ((Skip(), 0), (DeadLetter(letters), 2)):
+    shared = Producer(bootstrap, value_schema={topic: Order})
+    for policy, expected in ((Skip(), 0), (DeadLetter(letters), 2), (DeadLetter(letters, shared), 2)):
         seen: list[Order] = []
-        async with Consumer(bootstrap, topics=topic, value_schema=Order) as consumer, asyncio.timeout(WAIT_S):
+        async with (
+            Consumer(bootstrap, topics=topic, value_schema={topic: Order}) as consumer,
+            shared if getattr(policy, "producer", None) else nullcontext(),
+            asyncio.timeout(WAIT_S),
+        ):
 
             async def handle(record: Any) -> None:
                 seen.append(record.value)  # noqa: B023 - called in this round
@@ -266,7 +272,7 @@ async def test_process_treats_them_like_records_that_cannot_be_parsed(bootstrap:
             assert (told.skipped, told.dead_lettered) == (2 - expected, expected)
         assert seen == [Order(0), Order(3)]
     async with Consumer(bootstrap, topics=letters) as consumer:
-        assert [record.value for record in await read(consumer, 2)] == [b"plain", b"\0\0\1\0\0..."]
+        assert [record.value for record in await read(consumer, 4)] == [b"plain", b"\0\0\1\0\0..."] * 2
         producer = Producer(bootstrap, value_schema=Order)
         with pytest.raises(InvalidRequestError, match="letters are the bytes of records"):
             await consumer.process(print, on_failure=DeadLetter(letters, producer))
