@@ -112,12 +112,20 @@ class PartitionCursor:
         """
         return consumed.leader_epoch < self.leader_epoch
 
-    def accept(self, consumed: consumer_service_pb2.ConsumedPartition, source: object, *, check_crc: bool) -> None:
+    def accept(
+        self,
+        consumed: consumer_service_pb2.ConsumedPartition,
+        source: object,
+        *,
+        check_crc: bool,
+        record_class: type[Record] = Record,
+    ) -> None:
         """Take the batches that a leader sent. If they break an invariant, raise LogDamagedError and take none."""
         batches = []
         expected_offset, epoch = self.fetch_offset, self.last_epoch
         for index, stored in enumerate(consumed.batches):
             batch = fetched(self.partition, stored, expected_offset, source)
+            batch.record_class = record_class
             is_contiguous = batch.base_offset == expected_offset or (index == 0 and batch.base_offset < expected_offset)
             if not is_contiguous or batch.last_offset < max(expected_offset, batch.base_offset):
                 raise batch.damaged(f"offset {expected_offset} was expected")

@@ -36,7 +36,7 @@ class FetchedBatch:
     """A batch as the leader sent it. Its records are parsed when the application asks for them."""
 
     __slots__ = ("_batch", "_start", "_timestamp_type", "append_time_ms", "base_offset", "last_offset",
-                 "leader_epoch", "partition", "record_count", "size", "source", "topic")  # fmt: skip
+                 "leader_epoch", "partition", "record_class", "record_count", "size", "source", "topic")  # fmt: skip
 
     def __init__(self, partition: TopicPartition, stored: pb.StoredBatch, start: int, source: object) -> None:
         batch = stored.batch
@@ -50,6 +50,8 @@ class FetchedBatch:
         """Size of the serialized batch: the bytes of flow-control credit that it has used on its Consume stream."""
         self.source = source
         """The call whose credit this batch has used."""
+        self.record_class: type[Record] = Record
+        """The class of its records, which says what group has read them."""
         self._batch = batch
         self._start = start
         self._timestamp_type = stored.timestamp_type
@@ -71,8 +73,8 @@ class FetchedBatch:
         """Return the records from the position on. Raises LogDamagedError."""
         data = self._data()
         time_ms = self.append_time_ms if self._is_append_time else self.base_timestamp_ms
-        template = Record(self.topic, self.partition, self.base_offset, time_ms, None, None, (), self.leader_epoch)
-        records = read_records(data, self.record_count, template, not self._is_append_time)
+        fields = self.topic, self.partition, self.base_offset, time_ms, None, None, (), self.leader_epoch
+        records = read_records(data, self.record_count, new_record(self.record_class, fields), not self._is_append_time)
         if records is None:
             return self._read_in_python(data)
         return records if self._is_whole else [record for record in records if record.offset >= self._start]
@@ -97,17 +99,17 @@ class FetchedBatch:
             repeat(self.leader_epoch),
             strict=False,
         )
-        return list(map(new_record, repeat(Record), fields))
+        return list(map(new_record, repeat(self.record_class), fields))
 
     def _convert_records(self, records: Sequence[pb.Record]) -> list[Record]:
         base, time_ms, epoch = self.base_offset, self._batch.base_timestamp_ms, self.leader_epoch
-        topic, partition, new = self.topic, self.partition, new_record
+        topic, partition, new, kind = self.topic, self.partition, new_record, self.record_class
         appended_ms = self.append_time_ms if self._is_append_time else None
         return [
-            new(Record, (topic, partition, base + record.offset_delta,
-                         time_ms + record.timestamp_delta_ms if appended_ms is None else appended_ms,
-                         record.key or _absent(record, "key"), record.value or _absent(record, "value"),
-                         _headers(record), epoch))
+            new(kind, (topic, partition, base + record.offset_delta,
+                       time_ms + record.timestamp_delta_ms if appended_ms is None else appended_ms,
+                       record.key or _absent(record, "key"), record.value or _absent(record, "value"),
+                       _headers(record), epoch))
             for record in records
         ]  # fmt: skip
 
@@ -143,7 +145,9 @@ class FetchedBatch:
 
     def from_offset(self, offset: int) -> "FetchedBatch":
         """Return the same batch without the records before `offset`."""
-        return type(self)(TopicPartition(self.topic, self.partition), self._stored(), offset, None)
+        rest = type(self)(TopicPartition(self.topic, self.partition), self._stored(), offset, None)
+        rest.record_class = self.record_class
+        return rest
 
     def _stored(self) -> pb.StoredBatch:
         return pb.StoredBatch(
@@ -226,7 +230,7 @@ class FetchedKafkaBatch(FetchedBatch):
             repeat(self.leader_epoch),
             strict=False,
         )
-        all_records = list(map(new_record, repeat(Record), fields))
+        all_records = list(map(new_record, repeat(self.record_class), fields))
         return all_records if self._is_whole else [record for record in all_records if record.offset >= self._start]
 
     def _times(self, records: KafkaRecords) -> "list[int] | repeat[int]":

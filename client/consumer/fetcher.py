@@ -35,7 +35,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.list_offsets import ISOLATIONS, list_offsets
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
-from penstock.client.records import Timestamp, TopicPartition
+from penstock.client.records import Record, Timestamp, TopicPartition
 from penstock.client.schemas.serdes import RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.errors import PenstockError
@@ -75,6 +75,8 @@ class ConsumerFetcher:
         """Errors that the application has not got yet. Each is raised once."""
         self.on_cut: Callable[[TopicPartition, int], None] | None = None
         """Called with the new position when the log no longer has records that were given out."""
+        self.record_class: type[Record] = Record
+        """The class of the records. A group has its own."""
         self._config = config
         self._session = session
         self._deletions_are_normal = deletions_are_normal
@@ -237,7 +239,7 @@ class ConsumerFetcher:
             self._assign(cursor)
             return
         try:
-            cursor.accept(consumed, source, check_crc=self._config.check_crc)
+            cursor.accept(consumed, source, check_crc=self._config.check_crc, record_class=self.record_class)
         except LogDamagedError as error:
             self._drop_unread(consumed, source)
             if cursor in self._at_followers:

@@ -17,6 +17,7 @@ from penstock.client.consumer.decoding_cursor import DeserializingCursor
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.group.reader import ConsumerGroupReader
+from penstock.client.consumer.group_records import record_class_of
 from penstock.client.consumer.listener import RevocationDrainer
 from penstock.client.consumer.options import (
     ConsumerConfig,
@@ -151,6 +152,7 @@ class ConsumerRuntime:
         )
         self.group: ConsumerGroupReader | None = None
         if group is not None:
+            self.fetcher.record_class = record_class_of(group.group)
             self.group = ConsumerGroupReader(group, config, dependencies, self.session, self.fetcher)
         self.queue = None if queue is None else QueueReader(queue, config, self.session, self.decoding)
         self.polling = RecordPoller(self.fetcher, self.group, check_reader)
