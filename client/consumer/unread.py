@@ -8,17 +8,6 @@ from penstock.client.records import TopicPartition
 _LOG = logging.getLogger("penstock.client")
 
 
-def warn_of_transactions(reached: Mapping[TopicPartition, int], wanted: Mapping[TopicPartition, int]) -> None:
-    """Warn if the last stable offsets end reading at `reached`, below the ends of the range."""
-    if behind := {one: end - reached[one] for one, end in wanted.items() if end > reached[one]}:
-        _LOG.warning(
-            "records may be missing: an open transaction ends reading in %s, and %s offsets from its first record on "
-            "are not read. Read again when it has ended; `penstock transaction list` shows it",
-            partition_names(behind),
-            f"{sum(behind.values()):,}",
-        )
-
-
 def warn_of_deleted(starts: Mapping[TopicPartition, int], log_starts: Mapping[TopicPartition, int]) -> None:
     """Warn if a range begins where records were deleted. Nobody knows their timestamps any more."""
     if cut := [one for one, start in starts.items() if 0 < start <= log_starts[one]]:
