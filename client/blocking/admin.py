@@ -162,11 +162,15 @@ class Admin(BlockingClient):
         position: Literal["earliest", "latest"] | Timestamp | BeforeEnd | str = "latest",
         *,
         partitions: Iterable[int] | None = None,
-        isolation: Isolation = "read_uncommitted",
+        isolation: Isolation | None = None,
     ) -> list[PartitionOffset]:
         """Return the offsets at a position in all or some partitions of a topic. The leaders answer.
 
         A position can be a text like "-100", "-2h" or "2026-01-31", but no offset.
+
+        The offsets are those of a `Consumer` with its defaults: "latest" is its `end_offsets`, and none lies behind an
+        open transaction. With `isolation`, "latest" is how far such readers get: "read_committed" gives the last stable
+        offset, and "read_uncommitted" the end of the log.
         """
         return self._run(self._inner.list_offsets(topic, position, partitions=partitions, isolation=isolation))
 
@@ -444,7 +448,8 @@ class Admin(BlockingClient):
         """Move the committed offsets of a group without members. Return the results by topic and partition.
 
         This applies to all partitions of `topics`, and to `partitions`. Without both, it applies to all partitions with
-        a committed offset. `validate_only` returns what would happen, and changes nothing. Raises GroupNotEmptyError.
+        a committed offset. "latest" and times stop at an open transaction, so the group gets it and what follows it.
+        `validate_only` returns what would happen, and changes nothing. Raises GroupNotEmptyError.
         Raises OutcomeUnknownError if the answer to a Shift was lost: a Shift cannot be repeated without harm.
         """
         return self._run(

@@ -463,10 +463,14 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     def end_offsets(
         self, partitions: Iterable[TopicPartition], isolation: Isolation | None = None
     ) -> dict[TopicPartition, int]:
-        """Ask the leaders for the offset after the last readable record. `isolation` defaults to the consumer's.
+        """Ask the leaders for the offset after the last record that this consumer can read now.
 
-        To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
-        there. So nothing is missing that was committed above a transaction that is still open.
+        Read until `position` is there or beyond: it also passes the markers of transactions. An open transaction and
+        all that follows it lie beyond this end.
+
+        With `isolation`, ask how far such readers get: "read_committed" gives the last stable offset, and
+        "read_uncommitted" the end of the log. To restore state from a topic, read until `position` is at the end of the
+        log. That waits for open transactions, so nothing is missing that was committed behind them.
 
         If others write to a compacted topic meanwhile, compaction may remove a key's records below this offset because
         of one above it. Then keep reading, or use `read_table(latest=True)`, which reads as far as it must.
@@ -474,15 +478,13 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         return self._run(self._runtime.ends_of(partitions, "latest", isolation))
 
     def lag(self) -> dict[TopicPartition, int]:
-        """Return how many offsets each partition's position is behind the end of its log."""
+        """Return how many records lie between each partition's position and `end_offsets`.
+
+        It may be too high, until the position comes closer: records that compaction has removed count, and so do
+        markers and aborted records in a tier, or beyond the 100,000 further batches that each call has searched.
+        """
         self._runtime.check_no_queue("lag()")
-        ends = self.end_offsets(self.assignment())
-        still_assigned = self.assignment()  # a group may have taken some away meanwhile
-        return {
-            partition: max(0, end - self.position(partition))
-            for partition, end in ends.items()
-            if partition in still_assigned
-        }
+        return self._run(self._runtime.lag({partition: self.position(partition) for partition in self.assignment()}))
 
     def subscribe(
         self,

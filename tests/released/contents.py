@@ -150,7 +150,8 @@ def _topics(bootstrap: str, admin: blocking.Admin) -> Iterator[tuple[str, Any]]:
     for topic in admin.list_topics():
         yield from ((f"topic {topic.name} {name}", value) for name, value in asdict(topic.config).items())
         for end in ("earliest", "latest"):
-            yield f"topic {topic.name} {end}", [found.offset for found in admin.list_offsets(topic.name, end)]
+            offsets = admin.list_offsets(topic.name, end, isolation="read_uncommitted")
+            yield f"topic {topic.name} {end}", [found.offset for found in offsets]
         partitions = [TopicPartition(topic.name, each.partition) for each in topic.partitions]
         for isolation in ("read_committed", "read_uncommitted"):
             records = _records(bootstrap, partitions, isolation)

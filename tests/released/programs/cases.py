@@ -7,6 +7,7 @@ import time
 import traceback
 from contextlib import contextmanager
 
+import penstock
 from penstock.client import Admin, Producer
 
 BOOTSTRAP = os.environ["PENSTOCK_BOOTSTRAP"]
@@ -59,6 +60,11 @@ async def eventually(ask, expected):
     while (found := await ask()) != expected:
         assert time.monotonic() < deadline, f"{found} is not {expected}"
         await asyncio.sleep(0.2)
+
+
+def is_since(*version):
+    """Whether the client has this version or a later one. The changelog has a step for each case that asks."""
+    return tuple(map(int, penstock.__version__.split(".")[:2])) >= version
 
 
 def run(program):

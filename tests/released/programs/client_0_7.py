@@ -4,7 +4,7 @@
 import asyncio
 from dataclasses import dataclass, make_dataclass
 
-from cases import BOOTSTRAP, eventually, has, new_topic, raises, run, take
+from cases import BOOTSTRAP, eventually, has, is_since, new_topic, raises, run, take
 
 from penstock.client import (
     Admin,
@@ -67,7 +67,8 @@ async def case_an_exception_aborts_and_readers_see_aborted_records(name):
             await transaction.send(name, b"committed")
         with raises(InvalidRequestError):
             await producer.send(name, b"outside")
-    assert await values(name, 1) == [b"aborted"]
+    assert await values(name, 1) == [b"committed" if is_since(0, 22) else b"aborted"]
+    assert await values(name, 1, isolation="read_uncommitted") == [b"aborted"]
     assert await values(name, 1, isolation="read_committed") == [b"committed"]
 
 
