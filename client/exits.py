@@ -1,6 +1,7 @@
 """Delivers the records of producers that are still open when the process ends, or says how many it gives up.
 
 Holds each open producer, so none is garbage collected with its records. A forked process holds none of its parent's.
+A consumer's regular commits wait for these producers too, since a process that is killed runs nothing at its end.
 Never commits a transaction. Starts no thread while the interpreter exits: Python 3.12 refuses that.
 
 | how the process ends | what runs |
@@ -66,6 +67,8 @@ class ProducerExitHooks:
     """Warns of all records without a result, for this reason. Needs no event loop."""
     disown: Callable[[], None]
     """Called in a forked child, to make sure that the producer sends nothing there."""
+    settled: Callable[[], Coroutine[Any, Any, None]]
+    """Waits on `loop` for the results of the records so far, and lets them linger."""
     has_own_loop: bool = False
     """The loop is that of the blocking clients: it runs, or is about to."""
     closed: concurrent.futures.Future[None] = field(default_factory=concurrent.futures.Future)
@@ -96,6 +99,19 @@ def closed(producer: ProducerExitHooks) -> None:
     _open.pop(producer, None)
     with suppress(concurrent.futures.InvalidStateError):
         producer.closed.set_result(None)
+
+
+async def wait_for_producers(timeout_s: float) -> None:
+    """Wait until the records that the producers of this process have taken so far have results, or for `timeout_s`."""
+    busy = [one for one in list(_open) if one.loop.is_running() and one.is_busy()]
+    calls = [(one, _submit(one, one.settled())) for one in busy]
+    waits = [asyncio.wrap_future(call) for one, call in calls if call is not one.closed]
+    try:
+        if waits:
+            await asyncio.wait(waits, timeout=timeout_s)
+    finally:
+        for wait in waits:
+            wait.cancel()
 
 
 def flush_all() -> None:

@@ -368,7 +368,13 @@ class ProducerLifecycle:
         """Close the producer when its event loop or its process ends."""
         self.hold(
             exits.ProducerExitHooks(
-                self._session.loop, self.flush_at_exit, self.end_within, self._is_busy, self.give_up, self.disown
+                self._session.loop,
+                self.flush_at_exit,
+                self.end_within,
+                self._is_busy,
+                self.give_up,
+                self.disown,
+                self.settled,
             )
         )
         uwsgi.watch()
@@ -400,6 +406,12 @@ class ProducerLifecycle:
     def _is_busy(self) -> bool:
         has_transaction = self.transactions is not None and self.transactions.open is not None
         return has_transaction or self._dispatcher.unsettled_records() > 0
+
+    async def settled(self) -> None:
+        """Wait for the results of the records so far. Those of a transaction do not count."""
+        if self.transactions is None and (self.state is State.OPEN or self.is_closing):
+            await self._dispatcher.ledger.entered()
+            await self._dispatcher.ledger.settled()
 
     async def flush_at_exit(self) -> None:
         """Wait for the results of the records so far, and warn of the failures that nobody has seen."""

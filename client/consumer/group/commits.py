@@ -85,6 +85,8 @@ class OffsetCommitter:
         self._sending: OffsetCommitBatch | None = None
         self._closed: PenstockError | None = None
         self._has_work = asyncio.Event()
+        self.added = 0
+        """How many commits were added so far."""
 
     def add_commit(
         self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
@@ -96,6 +98,7 @@ class OffsetCommitter:
         if self._closed is not None:
             on_settled(dict.fromkeys(offsets, self._closed))
             return
+        self.added += 1
         self._queue.add_commit(offsets, on_settled, transaction)
         self._has_work.set()
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from penstock.client import contexts
+from penstock.client import contexts, exits
 from penstock.client.checks import commit_point, invalid
 from penstock.client.consumer import seen_notes
 from penstock.client.consumer.callables import NeverRunError, check_has_run, check_runs
@@ -422,9 +422,28 @@ class ConsumerGroupReader:
     async def _commit_regularly(self) -> None:
         while True:
             await self._session.clock.sleep_ms(self.config.auto_commit_interval_ms)
-            points = self.positions.asked_past() if self.rebalances.auto_commit else {}
-            if points:
+            if points := await self._points_with_outputs():
                 log_failures(await self._commits.commit(points))
+
+    def _due_points(self) -> dict[TopicPartition, CommitPoint]:
+        return self.positions.asked_past() if self.rebalances.auto_commit else {}
+
+    async def _points_with_outputs(self) -> dict[TopicPartition, CommitPoint]:
+        """Return the offsets that are due, once the producers of this process have delivered what they have now.
+
+        Otherwise a process that is killed would lose what it has sent for records that are committed.
+        """
+        points, commits = self._due_points(), self._commits.added
+        if not points:
+            return {}
+        tenures = {partition: self.positions.tenure(partition) for partition in points}
+        await exits.wait_for_producers(self.config.auto_commit_interval_ms / 1000)
+        still_due = self._due_points() if self._commits.added == commits else {}  # another commit may be further
+        return {
+            partition: points[partition]
+            for partition, latest in still_due.items()
+            if self.positions.tenure(partition) is tenures.get(partition) and points[partition].offset <= latest.offset
+        }
 
 
 # Former names, which programs may still import.
