@@ -39,6 +39,14 @@ COMMANDS = {"penstock": "penstock.client.cli", "penstockd": "penstock.node.main"
 TIMEOUT_S = 300
 AT_ONCE = 4
 """More programs overload the nodes of a busy machine, so that their calls time out."""
+CHANGED_DEFAULTS = {
+    "penstock consume --isolation": "'read_committed'",
+    "penstock.client.Admin.list_offsets(isolation)": "None",
+    "penstock.client.Consumer.__init__(isolation)": "'read_committed'",
+    "penstock.client.blocking.Admin.list_offsets(isolation)": "None",
+    "penstock.client.blocking.Consumer.__init__(isolation)": "'read_committed'",
+}
+"""Since the latest release. Each has a step in the changelog."""
 
 
 class Program(NamedTuple):
@@ -147,7 +155,7 @@ def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: st
     shutil.rmtree(cluster.home)
 
 
-def test_every_default_of_the_latest_release_is_the_same(tmp_path: Path) -> None:
+def test_only_the_listed_defaults_differ_from_the_latest_release(tmp_path: Path) -> None:
     """The programs show what defaults do. This finds a change in one that no program uses."""
     path = os.pathsep.join(map(str, (unpack_code(tmp_path, RELEASES[-1]), FOLDER.parents[2])))
     command = [sys.executable, "-Pm", "tests.released.defaults"]
@@ -155,4 +163,4 @@ def test_every_default_of_the_latest_release_is_the_same(tmp_path: Path) -> None
     assert released["penstock.client.Producer.__init__(acks)"] == released["penstock produce --acks"] == "'all'"
     today = defaults()
     # A node's settings are named by its internal fields, which may be renamed. test_offered.py finds what is gone.
-    assert {name: (was, today[name]) for name, was in released.items() if today.get(name, was) != was} == {}
+    assert {name: today[name] for name, was in released.items() if today.get(name, was) != was} == CHANGED_DEFAULTS

@@ -6,12 +6,12 @@ import json
 import os
 import sys
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from datetime import datetime
 from subprocess import PIPE
 
 import grpc
-from cases import BOOTSTRAP, PATIENCE_S, deliver, eventually, has, new_topic, raises, run, take
+from cases import BOOTSTRAP, PATIENCE_S, deliver, eventually, has, is_since, new_topic, raises, run, take
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -190,6 +190,22 @@ async def case_a_backup_is_chosen_by_its_true_time(name):
     assert (before["backup"], before["backup_time"], before["is_future"]) == (made["backup"], listed["time"], True)
     assert datetime.fromisoformat(before["time"]) == datetime.fromisoformat(f"{tomorrow}Z"), before
     assert b"warning" in said, said
+
+
+async def case_the_end_of_a_producers_block(name):
+    await new_topic(name)
+    async with Producer(BOOTSTRAP) as producer:
+        kept = await producer.send(f"{name}-none", b"lost")
+    assert isinstance(kept.exception(), PenstockError)
+    with raises(PenstockError) if is_since(0, 22) else nullcontext():
+        async with Producer(BOOTSTRAP) as producer:
+            await producer.send(f"{name}-none", b"lost")
+    with raises(KeyError):
+        async with Producer(BOOTSTRAP, linger_ms=60_000) as producer:
+            await producer.send_and_wait(name, b"first")
+            pending = await producer.send(name, b"before the exception")
+            raise KeyError(name)
+    assert (pending.exception() is None) == is_since(0, 22)
 
 
 run(globals())
