@@ -34,7 +34,8 @@ def waits(monkeypatch):
 
 
 async def committed(consumer, orders):
-    return (await consumer.committed([orders])).get(orders) or 0
+    found = (await consumer.committed([orders]))[orders]
+    return 0 if found is None else found.offset
 
 
 async def move_on(consumer, waits):
