@@ -212,7 +212,7 @@ class Producer(RecordSender[V, K]):
         """Whether keys or values are objects instead of bytes."""
         return self._writing is not None
 
-    def has_schema_for(self, topic: str) -> bool:
+    def _has_schema_for(self, topic: str) -> bool:
         """Return whether the keys or values of this topic are objects instead of bytes."""
         return self._writing is not None and self._writing.has_schema(topic)
 

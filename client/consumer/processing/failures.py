@@ -51,7 +51,7 @@ class DeadLetterWriter:
             raise invalid(f"the producer for dead letters is a {producer_type.__qualname__}, not an asyncio Producer")
         if letter.producer is not None and letter.producer.config.acks != "all":
             raise invalid(f"the producer for dead letters has acks {letter.producer.config.acks!r}, not 'all'")
-        if letter.producer is not None and letter.producer.has_schema_for(letter.topic):
+        if letter.producer is not None and letter.producer._has_schema_for(letter.topic):  # noqa: SLF001 - not for applications
             raise invalid("the producer for dead letters has a schema for them, but letters are the bytes of records")
         self.topic = letter.topic
         self._given_producer = letter.producer

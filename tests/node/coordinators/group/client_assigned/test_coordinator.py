@@ -105,7 +105,7 @@ class Leaders:
     def __init__(self) -> None:
         self.may_answer = asyncio.Event()
 
-    async def find(self, queries: Sequence[object], timeout_s: float) -> list[FoundOffset]:
+    async def find(self, queries: Sequence[object], timeout_s: float, isolation: int) -> list[FoundOffset]:
         await self.may_answer.wait()
         return [FoundOffset(offset=0) for _ in queries]
 
