@@ -160,5 +160,5 @@ def _rows_of(piece: bytes) -> list[_Row]:
 def invalid_delay_of(content: JobContent) -> str:
     """Return the reason for the dead letter of a job that is due at INVALID_DUE_MS."""
     value = (dict(content.headers).get(NOT_BEFORE_HEADER) or b"")[:_SHOWN_BYTES].decode(errors="replace")
-    text = f"its header {NOT_BEFORE_HEADER} is {value!r}, not a time in whole milliseconds since 1970"
+    text = f"its header {NOT_BEFORE_HEADER} is {value!r}, not a time in milliseconds since 1970"
     return f"{text}. A retry runs the job at once"

@@ -130,7 +130,7 @@ def _invalid_delays(queue: Queue) -> list[str]:
     count = queue.context.invalid_delays
     text = (
         f"holds back {'1 job' if count == 1 else f'{count:,} jobs'} whose header penstock.not-before is not a time in "
-        "whole milliseconds since 1970. `penstock queue leases --all` lists such jobs as due in the year 9999, and "
+        "milliseconds since 1970. `penstock queue leases --all` lists such jobs as due in the year 9999, and "
         "`penstock queue job` retries or drops them"
     )
     return [text] if count else []

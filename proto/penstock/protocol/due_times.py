@@ -11,7 +11,7 @@ SECONDS = range(10**9, 10**11)
 """Times in seconds, from 2001 to 5138. Read as milliseconds, they would all be before 1974."""
 INVALID_DUE_MS = 253_370_764_800_001
 """The due time of a job whose header is invalid, early in the year 9999. Queues store it, so it must never change."""
-_INTEGER = re.compile(rb"-?[0-9]{1,18}")
+_NUMBER = re.compile(rb"(-?[0-9]{1,18})(?:\.[0-9]{1,18})?")
 _GIVEN_UP = ("penstock.dead-letter.stage", b"queue")
 
 
@@ -29,7 +29,8 @@ def due_ms_of(headers: Sequence[tuple[str, bytes | None]], written_ms: int) -> i
 
 
 def _parsed(value: bytes, written_ms: int) -> int:
-    if not _INTEGER.fullmatch(value) or (number := int(value)) > LAST_MS:
+    """A fraction is cut, as in `time.time() * 1000`."""
+    if not (match := _NUMBER.fullmatch(value)) or (number := int(match[1])) > LAST_MS:
         return INVALID_DUE_MS
     if number in SECONDS:  # if that time has passed in both units, it does not matter which was meant
         return INVALID_DUE_MS if number * 1000 > written_ms else 0

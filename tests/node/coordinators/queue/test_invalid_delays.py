@@ -23,7 +23,7 @@ def due_ms(value, *more):
     "value",
     [
         *(b"%d" % (LATER_MS // 1000), b"%d" % (LATER_MS * 1000), b"%d" % (LATER_MS * 1_000_000), b"9" * 5000),
-        *(b"%d.5" % LATER_MS, b"%d\n" % LATER_MS, b"1.7e12", b"2030-01-01T00:00:00Z", LATER_MS.to_bytes(8), b""),
+        *(b"%d.5" % (LATER_MS // 1000), b"%d\n" % LATER_MS, b"1.7e12", b"2030-01-01T00:00:00Z", LATER_MS.to_bytes(8), b""),
     ],
     ids=lambda value: repr(value[:24]),
 )
@@ -38,7 +38,7 @@ def test_what_programs_write_for_now_delays_nothing(value):
 
 @pytest.mark.parametrize("time_ms", [10**11, WALL_MS, LATER_MS, LAST_MS])
 def test_a_time_in_milliseconds_is_the_due_time(time_ms):
-    assert due_ms(b"%d" % time_ms) == time_ms
+    assert due_ms(b"%d" % time_ms) == due_ms(b"%d.25" % time_ms) == time_ms
 
 
 def test_a_queue_of_dead_letters_gets_the_letter_of_an_invalid_delay():
