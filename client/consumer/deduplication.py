@@ -162,8 +162,8 @@ class Deduplicator:
         """Yield a connection to the database in a transaction that also marks the record, or None if it is marked.
 
         The transaction is committed when the block ends. Do not commit in the block. It blocks the thread, and other
-        threads that use this object, so do not await in the block. A job that the block puts back or gives up is not
-        marked.
+        threads that use this object, so do not await in the block. If the block puts its job back or gives it up, the
+        transaction is rolled back, as after an exception.
         """
         return self._transaction(record, self._mark_of(record))
 

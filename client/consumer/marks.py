@@ -137,8 +137,8 @@ class DeduplicationStore:
     def transaction(self, mark: Mark, is_done: Callable[[], bool]) -> Iterator[sqlite3.Connection | None]:
         """Yield the connection in a transaction, or None if the record is already marked.
 
-        The transaction also writes the mark, if `is_done` says so after the block. An exception rolls it back. The
-        statements in the block cannot end it.
+        The transaction also writes the mark. It is rolled back after an exception, and unless `is_done` says so after
+        the block. The statements in the block cannot end it.
         """
         with self._held(), self._written():
             with self._wrapping_errors():
@@ -158,6 +158,9 @@ class DeduplicationStore:
             with self._wrapping_errors():
                 if is_done():
                     self._insert(mark)
+                else:
+                    self._connection.execute("ROLLBACK")
+                    self._connection.execute("BEGIN")  # an empty one, for `_written` to commit
 
     def close(self) -> None:
         """Close the database. Marks stay."""

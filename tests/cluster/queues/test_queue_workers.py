@@ -131,6 +131,7 @@ async def test_a_deduplicator_skips_no_job_that_was_put_back_given_up_or_done_by
     def store(job):
         with marks.transaction(job) as database:
             if database is not None:
+                database.execute("CREATE TABLE sent (mail)")  # fails if an earlier delivery has left it
                 send(job)
 
     calls = []
