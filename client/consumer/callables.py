@@ -5,6 +5,7 @@ A lambda or a decorator hides it, so the results of calls are checked too.
 """
 
 import inspect
+import itertools
 import logging
 import sys
 from collections.abc import Callable, Coroutine
@@ -18,6 +19,7 @@ from penstock.protocol.reasons import Reason
 
 MAX_WARNINGS = 1000
 """How many warnings are remembered, so that they are not repeated."""
+_LAZY_CALLS = (map, filter, itertools.starmap, itertools.filterfalse)
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -42,8 +44,8 @@ def check_has_run(name: str, result: object, function: object) -> None:
     if is_new_coroutine(result):
         result.close()
         raise _never_run(name, function, "a coroutine, which is not awaited")
-    if isinstance(result, map):
-        raise _never_run(name, function, "a `map`, which calls nothing by itself. Iterate over it")
+    if isinstance(result, _LAZY_CALLS):
+        raise _never_run(name, function, f"a `{type(result).__name__}`, which calls nothing by itself. Iterate over it")
     frame = _frame_if_new_generator(result)
     if frame is None:
         return

@@ -318,13 +318,13 @@ async def delegating_later(record):
 
 
 HIDDEN += [delegating, delegating_later, lambda record: (print(byte) for byte in record.value)]
-HIDDEN += [lambda record: map(print, record.value)]
+HIDDEN += [lambda record: map(print, record.value), lambda record: filter(print, record.value)]
 
 
 @pytest.mark.parametrize("handler", GENERATORS + HIDDEN)
 async def test_a_handler_that_would_never_run_is_refused_whatever_the_policy(cluster, consumer, handler):
     fill(cluster, [b"a"])
-    with pytest.raises(InvalidRequestError, match=r"the handler has (a `yield`|returned a generator|returned a `map`)"):
+    with pytest.raises(InvalidRequestError, match=r"the handler has (a `yield`|returned a (generator|`map`|`filter`))"):
         await asyncio.wait_for(consumer.process(handler, on_failure=Skip()), 20)
     assert (consumer.statistics().processed, consumer.statistics().skipped, consumer.position(P0)) == (0, 0, 0)
 
