@@ -136,8 +136,8 @@ class RestoreJob:
         elsewhere: list[str] = []
         if not manifest.topics:
             elsewhere = await self._tell_no_topic(manifest)
-        elif manifest.omitted and not (wishes.topics or wishes.renames):
-            elsewhere = await self._tell_omitted(manifest)
+        elif manifest.omitted and (wishes.topics or not wishes.renames):
+            elsewhere = await self._tell_omitted(manifest, wishes.topics)
         if elsewhere and not name:  # whoever names a backup asks for no more than it has
             present = {topic.name for topic in await self._cluster.list_topics()}
             self.result.lacks_wanted = not present.issuperset(elsewhere)
@@ -192,16 +192,19 @@ class RestoreJob:
         self.say(f"warning: backup {manifest.name} has no topic, so no record is restored. {advice}")
         return [] if having is None or having.name > manifest.name else [topic.name for topic in having.topics]
 
-    async def _tell_omitted(self, manifest: BackupManifest) -> list[str]:
-        """Name the earlier backups with the topics that this one has left out. Return those topics."""
+    async def _tell_omitted(self, manifest: BackupManifest, patterns: Sequence[str]) -> list[str]:
+        """Name the earlier backups with the wanted topics that this one has left out. Return those topics."""
         omitted, elsewhere = {*(manifest.omitted or ())}, []
         names = [name for name in await self._repository.names() if name < manifest.name][-MAX_EARLIER:]
 
+        def wanted_of(one: BackupManifest) -> list[str]:
+            return chosen((topic.name for topic in one.topics if topic.topic_id in omitted), patterns)
+
         def has_some(one: BackupManifest) -> bool:
-            return any(topic.topic_id in omitted for topic in one.topics)
+            return bool(wanted_of(one))
 
         while omitted and (having := await self._repository.latest_where(names, has_some)) is not None:
-            topics = [one.name for one in having.topics if one.topic_id in omitted]
+            topics = wanted_of(having)
             elsewhere += topics
             advice = f"Restore them afterwards with --backup {having.name} --skip-existing"
             self.say(f"warning: backup {manifest.name} has left out these topics: {some(topics)}. {advice}")

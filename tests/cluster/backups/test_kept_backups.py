@@ -125,6 +125,8 @@ def test_what_is_deleted_trimmed_or_left_out_comes_back_runs_later(tmp_path, pen
             assert values(cluster, f"{topic}-again") == [*range(100)]
         admin.delete_topic("omitted")
         assert "has left out these topics" in penstock(cluster, "restore", place, "--skip-existing", code=10)["said"]
+        penstock(cluster, "restore", place, "--skip-existing", "--topics", "o*", code=10)
+        penstock(cluster, "restore", place, "--skip-existing", "--topics", "oth*")
         penstock(cluster, "restore", place, "--skip-existing", "--backup", last["omitted"])
         penstock(cluster, "restore", place, "--skip-existing")
 
