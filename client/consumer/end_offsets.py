@@ -60,7 +60,7 @@ class EndOffsetTracker:
         compacted, now_ms = self._compacted(ends), self._runtime.session.clock.monotonic_ms()
         if compacted:  # a leader does not know how far its followers have compacted
             self._runtime.fetcher.avoid_followers(compacted)
-        self._began |= {one: (progress, now_ms) for one, progress in (await self._ask(compacted)).items()}
+        self._began |= {one: (progress, now_ms) for one, progress in (await self.progress(compacted)).items()}
         self._limits |= limits or {}
         if time is not None:
             self._times |= dict.fromkeys(limits or (), time)
@@ -72,7 +72,7 @@ class EndOffsetTracker:
         Ends may move, so call this after a poll, and before records beyond `offsets` are dropped.
         """
         arrived = [one for one in self._at_ends(positions) if one in self.offsets and one not in self._final]
-        answers = await self._ask(self._compacted(arrived))
+        answers = await self.progress(self._compacted(arrived))
         await self._raise_limits(one for one, now in answers.items() if now.has_overtaken(self.offsets[one]))
         for partition, progress in answers.items():
             self._on_arrival(partition, progress)
@@ -129,7 +129,8 @@ class EndOffsetTracker:
         topics = self._runtime.session.metadata.catalog.topics
         return [one for one in partitions if one.topic in topics and topics[one.topic].compacted]
 
-    async def _ask(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, CompactionProgress]:
+    async def progress(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, CompactionProgress]:
+        """Ask the leaders how far they have compacted these partitions."""
         progress: dict[TopicPartition, CompactionProgress] = {}
 
         def note(partition: TopicPartition, found: FoundOffset) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -134,10 +135,16 @@ async def _copy(
         address_map=settings.addresses,
     )
     async with producer:  # opened first, because that ends an open transaction of an earlier run
-        gaps = await (_gaps if await _committed(admin, endpoints) else _begin)(admin, endpoints)
+        committed = await _committed(admin, endpoints)
+        gaps = await (_gaps if committed else _begin)(admin, endpoints)
         parts = await _parts(admin, endpoints)
         async with consumer:
             copier = TopicCopier(consumer, producer, endpoints.source.name, endpoints.target.name, parts, gaps)
+            if stale := await copier.behind_tombstones(_long_paused(endpoints.source, committed)):
+                _show(settings, endpoints, 0, gaps.count, is_complete=False)
+                lack = f"compaction has removed tombstones in {partition_names(stale)} since the last run"
+                say(f"penstock: {lack}, so deleted keys would stay. Delete {endpoints.target.name}, and copy again")
+                return EXIT_UNHEALTHY
             _on_signals(copier.stop)
             with ProgressBar(lambda: (copier.passed, f"{copier.copied:,} copied"), _length(parts)):
                 await copier.run(follows=follow, patience_s=settings.timeout_s)
@@ -148,6 +155,16 @@ async def _copy(
     if not (copier.is_done or copier.held_up or follow):
         return _interrupted()
     return EXIT_UNHEALTHY if lacks else EXIT_OK
+
+
+def _long_paused(source: TopicDescription, committed: Mapping[int, CommittedOffset]) -> list[TopicPartition]:
+    """Return the partitions whose copy has stood still for so long that a later tombstone may have expired.
+
+    Half of the retention is a margin, as in EndOffsetTracker.
+    """
+    since_ms = time.time() * 1000 - source.config.delete_retention_ms / 2
+    paused = (at for at, one in committed.items() if one.offset > 0 and one.commit_time_ms <= since_ms)
+    return [TopicPartition(source.name, at) for at in paused]
 
 
 def _lacks(endpoints: TopicCopyEndpoints, copier: TopicCopier) -> Iterator[str]:

@@ -18,10 +18,12 @@ from penstock.client import Admin, Consumer, Record, TopicPartition, blocking
 from penstock.client.copying.copier import TopicCopier
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.node.partitions.cleanup.policy import SMALL_BYTES
 from penstock.protocol.keys import partition_of
 from tests.cluster.conftest import CALM
 from tests.commands import Commands
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -35,7 +37,7 @@ GUIDE = (Path(__file__).parents[3] / "docs" / "keys.md").read_text()
 def boot(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A node that Kafka's clients can use, too."""
     port, *ports = free_ports(3)
-    plan = make_plan(ports, limits=CALM)
+    plan = make_plan(ports, limits=CALM | {"compaction_interval_ms": 200})
     plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=port),))
     with running(formatted(tmp_path_factory.mktemp("keys"), plan)) as cluster:
         fill(cluster.bootstrap)
@@ -298,6 +300,23 @@ def test_an_open_transaction_hides_nothing_from_keys_describe_and_trim(penstock:
 
 async def impatiently(copier: TopicCopier, run, **options) -> None:
     await run(copier, **options | {"patience_s": 0})
+
+
+def test_a_copy_does_not_go_on_behind_a_tombstone_that_has_expired(penstock: Commands, boot: str) -> None:
+    def has_expired() -> bool:
+        producer.send_and_wait("secrets", bytes(2 * SMALL_BYTES), key=b"eve")  # after less, compaction would pause
+        keys = ("--property", "print.key=true", "--property", "print.value=false")
+        return penstock.run("consume", "secrets", "--max-records", 1, "--from-beginning", *keys).out.split() == ["eve"]
+
+    config = {"cleanup_policy": "compact", "delete_retention_ms": 1, "max_compaction_lag_ms": 1, "min_dirty_ratio": 0}
+    with blocking.Admin(boot) as admin, blocking.Producer(boot) as producer:
+        admin.create_topic("secrets", 1, config=config)
+        producer.send_and_wait("secrets", b"secret", key=b"ada")
+        penstock.run("topic", "copy", "secrets", "kept")
+        producer.send_and_wait("secrets", None, key=b"ada")
+        wait_until(has_expired, every_s=0.2)
+    for _ in range(2):
+        assert "deleted keys would stay" in penstock.run("topic", "copy", "secrets", "kept", code=10).err
 
 
 def test_a_copy_that_a_trim_has_passed_stays_incomplete_until_that_is_accepted(penstock: Commands, boot: str) -> None:
