@@ -151,11 +151,11 @@ class UnreportedFailures:
         self._plain.add(error)
 
     def _find_dropped(self) -> None:
-        """An application that has looked at one future has heard of the failure, and may leave the others."""
+        """An application that has looked at one future has heard of that error, and may leave the others with it."""
         doubtful, self._doubtful = self._doubtful, []
-        has_looked = any(is_asked(failed.future) for failed in doubtful)
+        seen = {failed.error.message for failed in doubtful if is_asked(failed.future)}
         for failed in doubtful:
-            if has_looked or not is_dropped(failed):
+            if failed.error.message in seen or not is_dropped(failed):
                 self._futures.append(failed)
             else:
                 silence(failed.future)

@@ -213,6 +213,15 @@ async def test_a_program_that_can_see_its_failures_gets_no_exception(cluster: Cl
         del kept
 
 
+async def test_a_look_at_one_failure_hides_no_other(cluster: Cluster) -> None:
+    async with Producer(cluster.bootstrap()) as producer:
+        await until((await producer.send("nope", b"")).done)
+        await until((kept := await producer.send("other", b"")).done)
+        assert kept.exception()
+        with pytest.raises(UnknownTopicError, match="nope"):
+            await producer.flush()
+
+
 def test_neither_does_such_a_blocking_program(served: ServedCluster) -> None:
     served.cluster.create("orders")
     served.cluster.faults.extend(["RECORD_TOO_LARGE"] * 100)
