@@ -1,7 +1,7 @@
 """Delivers the records of producers that are still open when the process ends, or says how many it gives up.
 
 Holds each open producer, so none is garbage collected with its records. A forked process holds none of its parent's.
-A consumer's regular commits wait for these producers too, since a process that is killed runs nothing at its end.
+A consumer's automatic commits wait for these producers too, since a process that is killed runs nothing at its end.
 Never commits a transaction. Starts no thread while the interpreter exits: Python 3.12 refuses that.
 
 | how the process ends | what runs |
@@ -67,8 +67,8 @@ class ProducerExitHooks:
     """Warns of all records without a result, for this reason. Needs no event loop."""
     disown: Callable[[], None]
     """Called in a forked child, to make sure that the producer sends nothing there."""
-    settled: Callable[[], Coroutine[Any, Any, None]]
-    """Waits on `loop` for the results of the records so far, and lets them linger."""
+    deliver: Callable[[], Coroutine[Any, Any, None]]
+    """Like `flush`, but it warns of nothing."""
     has_own_loop: bool = False
     """The loop is that of the blocking clients: it runs, or is about to."""
     closed: concurrent.futures.Future[None] = field(default_factory=concurrent.futures.Future)
@@ -77,6 +77,7 @@ class ProducerExitHooks:
 
 _raise_signal = signal.raise_signal
 _open: dict[ProducerExitHooks, None] = {}
+_given_up = [0]
 _last_tasks: list[LoopShutdownTask] = []
 """They keep uvicorn's loop running until its signal has ended the process."""
 _watched: set[str] = set()
@@ -101,14 +102,25 @@ def closed(producer: ProducerExitHooks) -> None:
         producer.closed.set_result(None)
 
 
-async def wait_for_producers(timeout_s: float) -> None:
-    """Wait until the records that the producers of this process have taken so far have results, or for `timeout_s`."""
+def note_given_up() -> None:
+    """Note that a producer closes with records for which it has waited in vain."""
+    _given_up[0] += 1
+
+
+def times_given_up() -> int:
+    """Return how often that has happened in this process."""
+    return _given_up[0]
+
+
+async def wait_for_producers(timeout_s: float) -> bool:
+    """Have the producers of this process send what they have taken. Return whether all has a result in time."""
     busy = [one for one in list(_open) if one.loop.is_running() and one.is_busy()]
-    calls = [(one, _submit(one, one.settled())) for one in busy]
+    calls = [(one, _submit(one, one.deliver())) for one in busy]
     waits = [asyncio.wrap_future(call) for one, call in calls if call is not one.closed]
     try:
         if waits:
             await asyncio.wait(waits, timeout=timeout_s)
+        return all(wait.done() for wait in waits)
     finally:
         for wait in waits:
             wait.cancel()

@@ -290,7 +290,7 @@ class Producer(BlockingRecordSender[V, K]):
                 lambda: True,  # `is_busy`: records may be waiting in the queue
                 self._give_up,
                 lifecycle.disown,
-                lifecycle.settled,
+                lifecycle.deliver,
                 has_own_loop=True,
             )
         )

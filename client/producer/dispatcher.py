@@ -159,7 +159,7 @@ class BatchDispatcher:
         """Why the producer cannot send any more: it was fenced, or the cluster refuses it."""
         self.wants_turn = False
         """A batch was filled, so the sending code should yield to the event loop. The producer clears the flag."""
-        self.catch_up = CatchUp(session.clock.monotonic_ms, self._deliver, config.linger_ms)
+        self.catch_up = CatchUp(session.clock.monotonic_ms, self.deliver, config.linger_ms)
         self.answered_ms = -math.inf
         """When a leader last acknowledged a batch, or until when one has asked the producer to wait."""
         self.ledger = RecordLedger(config)
@@ -303,9 +303,10 @@ class BatchDispatcher:
         await self.ledger.entered()
         for batch in self._accumulator.live:  # a signal handler may have raised in the `send` that began it
             self.ledger.enter(batch)
-        await self._deliver()
+        await self.deliver()
 
-    async def _deliver(self) -> None:
+    async def deliver(self) -> None:
+        """Send the accepted records without lingering, and return when they have results."""
         self._flush_open()
         await self.ledger.settled()
 

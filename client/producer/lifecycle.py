@@ -267,6 +267,8 @@ class ProducerLifecycle:
 
     def _stop_draining(self, remark: str) -> None:
         if self._on(Event.DEADLINE) and self._closer is not None:
+            if remark and self.transactions is None and self._dispatcher.unsettled_records():  # not by `abandon`
+                exits.note_given_up()
             self._occasion += remark
             self._closer.cancel()
 
@@ -374,7 +376,7 @@ class ProducerLifecycle:
                 self._is_busy,
                 self.give_up,
                 self.disown,
-                self.settled,
+                self.deliver,
             )
         )
         uwsgi.watch()
@@ -407,11 +409,11 @@ class ProducerLifecycle:
         has_transaction = self.transactions is not None and self.transactions.open is not None
         return has_transaction or self._dispatcher.unsettled_records() > 0
 
-    async def settled(self) -> None:
+    async def deliver(self) -> None:
         """Wait for the results of the records so far. Those of a transaction do not count."""
         if self.transactions is None and (self.state is State.OPEN or self.is_closing):
             await self._dispatcher.ledger.entered()
-            await self._dispatcher.ledger.settled()
+            await self._dispatcher.deliver()
 
     async def flush_at_exit(self) -> None:
         """Wait for the results of the records so far, and warn of the failures that nobody has seen."""

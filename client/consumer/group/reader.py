@@ -51,6 +51,10 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 
+OUTPUTS_S = 150.0
+"""How long a regular commit waits for the producers of the process. By default their records have timed out by then."""
+LAST_OUTPUTS_S = 5.0
+"""The same for the commit of a close."""
 CLOSE_TIMEOUT_S = 10.0
 """How long closing waits for the listener and the last commit."""
 LEAVE_TIMEOUT_S = 3.0
@@ -119,6 +123,8 @@ class ConsumerGroupReader:
         """The thread that sends heartbeats while the application blocks the event loop."""
         if dependencies.watchdog is not None:
             self._watchdog = dependencies.watchdog(session.clock, session.connections.dial_blocking)
+        self._times_given_up = exits.times_given_up()
+        """Its value at the last regular commit."""
         session.connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self) -> None:
@@ -149,8 +155,21 @@ class ConsumerGroupReader:
         finally:
             positions = self.positions
             # An automatic commit has the processed offsets. Otherwise only start positions without a commit are due.
-            points = positions.asked_past() if self.rebalances.auto_commit else positions.unsettled()
+            is_automatic = self.rebalances.auto_commit and await self._are_outputs_delivered()
+            points = positions.asked_past() if is_automatic else positions.unsettled()
             log_failures(await self._commits.commit(points))  # earlier commits are settled before this one
+
+    async def _are_outputs_delivered(self) -> bool:
+        """Return whether the last commit may be made: no producer has given records up since the one before."""
+        if not self._due_points():
+            return True
+        if await exits.wait_for_producers(LAST_OUTPUTS_S) and exits.times_given_up() == self._times_given_up:
+            return True
+        text = (
+            "group %r gets its last records again: a producer of this process has not delivered all that it has taken"
+        )
+        _LOG.warning(text, self.config.group)
+        return False
 
     async def depart(self, *, leave: bool) -> None:
         """Second half of closing: leave, and end the tasks."""
@@ -437,7 +456,10 @@ class ConsumerGroupReader:
         if not points:
             return {}
         tenures = {partition: self.positions.tenure(partition) for partition in points}
-        await exits.wait_for_producers(self.config.auto_commit_interval_ms / 1000)
+        times_given_up = exits.times_given_up()
+        if not await exits.wait_for_producers(OUTPUTS_S) or exits.times_given_up() != times_given_up:
+            return {}
+        self._times_given_up = times_given_up
         still_due = self._due_points() if self._commits.added == commits else {}  # another commit may be further
         return {
             partition: points[partition]
