@@ -195,11 +195,14 @@ class ShownSchema(Schema[Any]):
         return plain(message, defaults=self._defaults)
 
 
-def in_json(formatter: Formatter, *, defaults: bool = False) -> Formatter:
-    """Return a formatter that puts decoded objects into the record's JSON object. For `defaults`, see `plain`."""
-    return lambda record: _with_numbers(
-        formatter(record._replace(key=_inside(record.key, defaults), value=_inside(record.value, defaults)))
-    )
+def in_json(formatter: Callable[..., bytes], *, defaults: bool = False) -> Formatter:
+    """Return a `json_formatter` that puts decoded objects into the record's object. For `defaults`, see `plain`."""
+
+    def write(record: Record) -> bytes:
+        shown = record._replace(key=_inside(record.key, defaults), value=_inside(record.value, defaults))
+        return _with_numbers(formatter(shown, is_decoded=True))
+
+    return write
 
 
 def in_text(formatter: Formatter, *, defaults: bool = False) -> Formatter:

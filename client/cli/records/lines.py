@@ -5,7 +5,7 @@ import difflib
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Any, NamedTuple
 
 from penstock.client.records import Record
@@ -184,6 +184,7 @@ def _shown_key(key: bytes) -> str:
 #
 # `key` and `value` are text, or null if the record has none. Bytes that are no UTF-8 are in `key_base64` or `key_hex`
 # instead. Decoding drops `topic` and `offset`. It refuses fields that it does not know, because they would be lost.
+# The lines of `consume --decode` have `"decoded": true`, since a decoded string looks like a record of plain text.
 
 MAX_PARTITION = (1 << 31) - 1
 MAX_TIMESTAMP_MS = (1 << 63) - 1
@@ -200,6 +201,15 @@ class BytesEncoding(StrEnum):
     HEX = "hex"
 
 
+class Export(Enum):
+    """How `penstock consume` has written a record."""
+
+    RAW = auto()
+    """With the bytes that its topic held."""
+    DECODED = auto()
+    """With what its schemas made of them."""
+
+
 class JsonLineRecord(NamedTuple):
     """A record to publish, as a line of JSON describes it."""
 
@@ -210,17 +220,18 @@ class JsonLineRecord(NamedTuple):
     """None if the line does not give one."""
     timestamp_ms: int | None
     """None if the line does not give one."""
-    is_exported: bool = False
-    """Whether the line has an offset, and so is a record that a topic has held."""
+    export: Export | None = None
+    """None if the line has no offset and is not decoded, as when a person has written it."""
 
 
-def encode_json_line(record: Record, encoding: BytesEncoding = BytesEncoding.RAW) -> bytes:
+def encode_json_line(record: Record, encoding: BytesEncoding = BytesEncoding.RAW, *, is_decoded: bool = False) -> bytes:
     r"""Return the line, with its newline. There is no other \n or \r in it."""
     document: dict[str, Any] = {
         "topic": record.topic,
         "partition": record.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
+        **({"decoded": True} if is_decoded else {}),
         **encoded_field("key", record.key, encoding),
         **encoded_field("value", record.value, encoding),
         "headers": headers_document(record.headers, encoding),
@@ -251,14 +262,17 @@ def decode_json_line(line: bytes) -> JsonLineRecord:
     """Parse a line. Only `value` is required. Raises LineFormatError."""
     fields = _parsed(line)
     fields.pop("topic", None)
-    offset = fields.pop("offset", None)
+    export = None if fields.pop("offset", None) is None else Export.RAW
+    if fields.get("decoded") is True:
+        del fields["decoded"]
+        export = Export.DECODED
     record = JsonLineRecord(
         _take_bytes(fields, "key", required=False),
         _take_bytes(fields, "value", required=True),
         _take_headers(fields),
         _take_number(fields, "partition", 0, MAX_PARTITION),
         _take_number(fields, "timestamp_ms", -MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS),
-        is_exported=offset is not None,
+        export,
     )
     _check_empty(fields)
     return record

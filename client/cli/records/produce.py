@@ -118,9 +118,13 @@ class DeliveryCounters:
 class InputStoppedError(Exception):
     """Reading the input stopped early; the message says why and where."""
 
-    def __init__(self, message: str, position: InputPosition | None, *, is_interrupted: bool = False) -> None:
+    def __init__(
+        self, message: str, position: InputPosition | None, *, is_interrupted: bool = False, is_refused: bool = False
+    ) -> None:
         super().__init__(message)
         self.is_interrupted = is_interrupted
+        self.is_refused = is_refused
+        """Whether a line was refused, so that the same command would stop there again."""
         self.position = position
         """Where to resume, or None if nothing was sent."""
 
@@ -199,7 +203,7 @@ class ConsoleProducer:
         position = counters.next if counters.sent else None
         if isinstance(reason, InputError) and reason.line is not None:
             text = f"{self._reading.place(reason.line)} {reason.message}; this line and the rest were not sent"
-            return InputStoppedError(text, position)
+            return InputStoppedError(text, position, is_refused=True)
         why = str(reason) if isinstance(reason, InputError) else "interrupted"
         location = f" after {self._reading.place(counters.last_line)}" if counters.last_line else ""
         return InputStoppedError(why + location, position, is_interrupted=not isinstance(reason, InputError))
@@ -273,8 +277,10 @@ def skipped_text(progress: InputProgress) -> str:
     """Return a clause about the input that was skipped, to continue a sentence."""
     blank = f", {progress.skipped:,} blank line{'s' * (progress.skipped != 1)} skipped" if progress.skipped else ""
     titles = f", {progress.titles} above the names of the columns" if progress.titles else ""
-    headers = progress.repeated_headers
-    return blank + titles + (f", {headers:,} repeated row{'s' * (headers != 1)} of names skipped" if headers else "")
+    headers, totals = progress.repeated_headers, progress.totals
+    repeated = f", {headers:,} repeated row{'s' * (headers != 1)} of names skipped" if headers else ""
+    left_out = f", {totals:,} row{'s' * (totals != 1)} without key and time skipped" if totals else ""
+    return blank + titles + repeated + left_out
 
 
 def how_to_go_on(tally: DeliveryCounters, stopped: InputStoppedError, progress: InputProgress) -> str:
@@ -285,7 +291,8 @@ def how_to_go_on(tally: DeliveryCounters, stopped: InputStoppedError, progress: 
     if progress.files and position.line > len(progress.files):
         text = "There was nothing more to send"
     else:
-        text = f"To go on, repeat the command with {_rest(position, progress)}"
+        first = "correct that and " if stopped.is_refused else ""
+        text = f"To go on, {first}repeat the command with {_rest(position, progress)}"
     if failed is not None and failed < position:
         text += f"; to repeat also what was not acknowledged, with {_rest(failed, progress)}"
         position = failed
@@ -445,8 +452,7 @@ def produce(  # noqa: PLR0913  the options of the command
         ),
     ] = None,
     encoding: Annotated[
-        str | None,
-        typer.Option(help=f"Encoding of the input, as in cp1252; {BINARY} if it is no text, or is to have no schema."),
+        str | None, typer.Option(help=f"Encoding of the input, as in cp1252; {BINARY} if it is no text.")
     ] = None,
     skip_lines: Annotated[
         int | None,
@@ -457,11 +463,24 @@ def produce(  # noqa: PLR0913  the options of the command
         bool | None,
         typer.Option("--quoting/--no-quoting", help="In CSV's data, quotes enclose cells, or are only text."),
     ] = None,
+    same_columns: Annotated[
+        bool, typer.Option("--same-columns", help="In CSV, a later row with only some of the columns' names is data.")
+    ] = False,
+    skip_totals: Annotated[
+        bool | None,
+        typer.Option(
+            "--skip-totals/--no-skip-totals", help="In CSV, leave out rows without key and time, or send them."
+        ),
+    ] = None,
     from_line: Annotated[int, typer.Option(min=1, metavar="N", help="Leave out what comes before line N.")] = 1,
     from_record: Annotated[int, typer.Option(min=1, metavar="N", help="Leave out the first N-1 records.")] = 1,
     encode: Annotated[
-        bool, typer.Option("--encode", help="Encode JSON, or rows of CSV, with the topic's latest schemas.")
-    ] = False,
+        bool | None,
+        typer.Option(
+            "--encode/--no-encode",
+            help="Encode JSON or CSV with the topic's latest schemas, or store plain records although it has some.",
+        ),
+    ] = None,
     decimal_comma: Annotated[
         bool, typer.Option("--decimal-comma", help="With --encode, the numbers of CSV are like 19,99 or 1.234,50.")
     ] = False,
@@ -509,13 +528,13 @@ def produce(  # noqa: PLR0913  the options of the command
         raise typer.BadParameter(message, param_hint="--key")
     form = form or InputFormat.LINES
     notation = Notation(decimal_comma or point is Point.THOUSANDS, point, epoch_unit, _zone(local_zone))
-    _check_notation(notation, form, encode=encode, has_timestamps=timestamp_column is not None)
+    _check_notation(notation, form, encode=bool(encode), has_timestamps=timestamp_column is not None)
     parser = _parser(prop or (), key[-1] if key and form is InputFormat.LINES else None, encoding)
     null = None if parser.null_marker is None else parser.null_marker.decode()
     names = () if given is None else [one.strip() for one in given.split(",")]
     parts = key or (), partition_column, timestamp_column, header_column or (), value_column
     progress = InputProgress()
-    columns = ColumnMapping(*parts, null, names, quoting, epoch_unit)
+    columns = ColumnMapping(*parts, null, names, quoting, epoch_unit, same_columns, skip_totals)
     source = InputSource(
         _readable(files or (), whole_files=whole_file),
         parser,
@@ -540,7 +559,8 @@ def produce(  # noqa: PLR0913  the options of the command
             "address_map": settings.addresses,
         },
     )
-    target = ProduceDestination(settings, topic_name, partition, options, not encode and encoding != BINARY)
+    is_binary_lines = encoding == BINARY and not whole_file
+    target = ProduceDestination(settings, topic_name, partition, options, encode is None and not is_binary_lines)
     entries = source.entries(progress)
     if encode:
         encoders = asyncio.run(_encoders(settings, topic_name, notation))

@@ -1,5 +1,6 @@
 """`produce --encode` and `consume --decode` on a real node: what goes in comes out, or stays bytes."""
 
+import gzip
 import json
 import signal
 import subprocess
@@ -57,8 +58,8 @@ class Topic:
         with blocking.Admin(self.node) as admin:
             return head_of(admin.register_schema(f"{self.name}-{part}", text, format=form).id)
 
-    def produce(self, lines: list[str], *options: str) -> tuple[int, str]:
-        self._file.write_text("".join(f"{line}\n" for line in lines))
+    def produce(self, lines: list[str] | bytes, *options: str) -> tuple[int, str]:
+        self._file.write_bytes(lines if isinstance(lines, bytes) else "".join(f"{one}\n" for one in lines).encode())
         code, _, err = run_command(self._capfd, "produce", self.name, self._file, "-b", self.node, *options, code=None)
         return code, err
 
@@ -146,9 +147,37 @@ def test_plain_text_for_a_topic_with_a_schema_is_refused(topic: Topic) -> None:
     ]:
         code, said = topic.produce(lines, *options)
         assert code == 1
-        assert all(part in said for part in ("not encoded", "--encode ", "--encoding binary", "Nothing was sent")), said
-        assert topic.produce(lines, *options, "--encoding", "binary")[0] == 0
+        assert all(part in said for part in ("not encoded", "--encode ", "--no-encode", "Nothing was sent")), said
+        assert topic.produce(lines, *options, "--no-encode")[0] == 0
     assert topic.decoded() == ["before", "line", "file", "", '{"a":"x","b":"y"}', "written"]
+
+
+def test_plain_records_are_read_as_for_any_topic(topic: Topic) -> None:
+    topic.register('"string"', "avro")
+    assert topic.produce(gzip.compress(b"1\r\n2\r\n"), "--no-encode")[0] == 0
+    assert topic.produce(b"id\nM\xfcller\n", "--no-encode", "--input", "csv", "--encoding", "cp1252")[0] == 0
+    assert topic.produce(["bytes"], "--encoding", "binary")[0] == 0
+    assert topic.decoded() == ["1", "2", '{"id":"Müller"}', "bytes"]
+
+
+@pytest.mark.parametrize("line", ['"hi"', "null"])
+def test_a_decoded_export_is_no_copy(topic: Topic, line: str) -> None:
+    topic.register('["null", "string"]', "avro")
+    assert topic.produce([line], "--encode")[0] == 0
+    code, said = topic.produce(topic.decoded("--format", "jsonl"), "--input", "penstock")
+    assert (code, len(topic.decoded())) == (1, 1)
+    assert "without --decode" in said
+
+
+def test_a_row_of_totals_has_one_way_on(topic: Topic) -> None:
+    rows = ["k,t,v", "a,2026-01-01,1", ",,1", "b,2026-01-01,2", ",,2"]
+    options = "--input", "csv", "--key", "k", "--timestamp-column", "t", "--value-column", "v"
+    code, said = topic.produce(rows, *options)
+    assert (code, said.count("--from-line")) == (1, 1)
+    assert "correct that and repeat the command with --from-line 3" in said
+    code, said = topic.produce(rows, *options, "--from-line", "3", "--skip-totals")
+    assert (code, topic.decoded()) == (0, ["1", "2"])
+    assert "2 rows without key and time skipped" in said
 
 
 def test_a_plain_key_is_refused_and_a_tombstone_is_not(topic: Topic) -> None:
@@ -163,10 +192,10 @@ def test_a_plain_key_is_refused_and_a_tombstone_is_not(topic: Topic) -> None:
 
 
 def test_an_export_of_mixed_records_is_imported(topic: Topic, capfd) -> None:
-    topic.send(topic.register('"string"', "avro") + b"\2a", b"plain")
+    topic.send(b"plain", topic.register('"string"', "avro") + b"\2a")
     command = "consume", topic.name, "-b", topic.node, "--from-beginning", "--exit-at-end", "--format", "jsonl"
     assert topic.produce(run_command(capfd, *command).out.splitlines(), "--input", "penstock")[0] == 0
-    assert topic.decoded() == ["a", "plain"] * 2
+    assert topic.decoded() == ["plain", "a"] * 2
 
 
 def test_an_empty_cell_that_is_the_value_is_no_blank_line(topic: Topic) -> None:

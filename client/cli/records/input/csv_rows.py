@@ -249,8 +249,9 @@ MAX_CELL_CHARACTERS = 16 * 1024 * 1024
 """A longer cell is assumed to lack its closing quote."""
 _DATE = re.compile(r"\d{4}-\d\d-\d\d|\d\d?[./]\d\d?[./]\d\d")
 _YEAR = re.compile(r"(1[89]|2[01])\d\d")
-_VALUE = re.compile(rf"(?i)[-+]?\.?\d[\d.,]*(e[-+]?\d+)?|({_DATE.pattern}).*|[^@ ]+@[^@ .]+\.\S+|[\da-f-]{{36}}")
-"""Matches a number, a date, an e-mail address or a UUID."""
+_NUMBER = r"[-+]?[$€£]?\.?\d[\d.,]*(e[-+]?\d+| ?€)?"
+_VALUE = re.compile(rf"(?i){_NUMBER}|({_DATE.pattern}|\d\d?:\d\d).*|[^@ ]+@[^@ .]+\.\S+|[\da-f-]{{36}}")
+"""Matches a number, a price, a date, a time of day, an e-mail address or a UUID."""
 
 
 def entries(
@@ -285,7 +286,7 @@ def entries(
     if is_guess and len(head.names) == 1:
         lines.ahead = first_rows(((line, lines.is_last_yet) for line in lines), separator or suspects(head.names[0]))
         check_single_column(head, lines.ahead, separator)
-    yield from _rows(lines, head, _CsvRowConverter(head, columns, is_guess=is_guess), progress, from_line)
+    yield from _rows(lines, head, _CsvRowConverter(head, columns), progress, from_line)
 
 
 def _given_head(
@@ -305,14 +306,16 @@ def _given_head(
 def _like_data(names: Sequence[str]) -> str:
     """Return a column name that looks like data, or "".
 
-    A series of years, dates or 0, 1, 2 is a usual header, if it follows a label or fills the whole row.
+    A series of years, dates or 0, 1, 2 is a usual header, if it follows a label or fills the whole row. One year is no
+    series, and neither is 0, 1 beside a label.
     """
     values = [name for name in names if _VALUE.fullmatch(name)]
     is_numbered = values == [str(number) for number in range(max(2, len(values)))]
     if not values or (is_numbered and len(values) > 2):
         return ""
-    is_years = all(map(_YEAR.fullmatch, values)) and (len(values) > 1 or values[0] == names[-1])
-    is_series = is_numbered or is_years or (len(values) > 2 and all(map(_DATE.match, values)))
+    is_years = len(values) > 1 and all(map(_YEAR.fullmatch, values))
+    is_dates = len(values) > 2 and all(map(_DATE.match, values))
+    is_series = is_years or is_dates or (is_numbered and values == list(filter(None, names)))
     return "" if is_series and (values[0] != names[0] or len(values) == len(names) > 1) else values[0]
 
 
@@ -329,19 +332,23 @@ def _rows(
         for row in rows:
             has_names = bool(row) and (row[0].strip().casefold() in folded or not names.isdisjoint(row))
             is_header = has_names and converter.takes_header(row)
+            last_line = header_lines + rows.line_num
+            # These checks also cover rows before `from_line` that decide how the lines after it are read.
+            if has_names and not is_header:
+                converter.check_no_other_header(row_line, row)
+            if last_line > row_line and last_line >= from_line and quoting is None and not is_header:
+                _check_not_joined(row, head, row_line)
             if row_line < from_line:
                 pass
             elif is_header:
                 progress.repeated_headers += 1
-            elif any(map(str.strip, row)):
-                if has_names:
-                    converter.check_no_other_header(row_line, row)
-                if header_lines + rows.line_num > row_line and quoting is None:
-                    _check_not_joined(row, head, row_line)
-                yield converter.entry(row_line, row)
-            else:
+            elif not any(map(str.strip, row)):
                 progress.skipped += 1
-            row_line = header_lines + rows.line_num + 1
+            elif entry := converter.entry(row_line, row):
+                yield entry
+            else:
+                progress.totals += 1
+            row_line = last_line + 1
             if lines.is_last_yet:
                 yield None
     except csv.Error as error:
@@ -351,11 +358,8 @@ def _rows(
 def _check_not_joined(row: Sequence[str], head: CsvHeader, line: int) -> None:
     """Refuse a row of several lines if most of them would be whole rows without the quotes, which may be stray ones."""
     separator = head.separator
-    if separator != "\t":  # unlike a tab, it is usual in texts
-        if any('"' in cell for cell in row if "\n" in cell or "\r" in cell):
-            return  # the writer has doubled these quotes, so it knows what quotes mean
-        if not head.is_spaced:
-            row = [cell.replace(f"{separator} ", "") for cell in row]  # punctuation, as in "Springfield, IL"
+    if separator != "\t" and any('"' in cell for cell in row if "\n" in cell or "\r" in cell):
+        return  # the writer has doubled these quotes, so it knows what quotes mean; tabs are rare in any text
     widths = [text.count(separator) + 1 for text in re.findall("[^\r\n]+", separator.join(row))]
     if len(head.names) > 1 and sum(width in (len(row), len(head.names)) for width in widths) >= max(2, len(widths) / 2):
         what = f"has a quote that makes one record of what looks like {len(widths):,} rows"
@@ -388,11 +392,9 @@ class _CsvLineIterator:
 class _CsvRowConverter:
     """A converter of rows to records, by the columns of one file."""
 
-    def __init__(self, head: CsvHeader, columns: ColumnMapping, *, is_guess: bool) -> None:
+    def __init__(self, head: CsvHeader, columns: ColumnMapping) -> None:
         self._names = names = head.names
         self._head = head
-        self._is_guess = is_guess
-        """Whether no option has said which row names the columns."""
         self._order: list[int] | None = None
         """Where each column is in the present rows, if a later header row has changed that."""
         self._column_indexes = {
@@ -405,9 +407,9 @@ class _CsvRowConverter:
         wants_only_key = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
         self._only_key = self._column_indexes[columns.key[0]] if wants_only_key else None
         """The index of the key's column, if no other column is wanted. This is a fast path for most files."""
-        key_and_time = (*columns.key, columns.timestamp) if columns.key and columns.timestamp is not None else ()
+        key_and_time = () if columns.skip_totals is False else columns.key_and_time
         self._key_and_time = [self._column_indexes[name] for name in key_and_time]
-        """The indexes of the columns of the key and the time, if records have both."""
+        """The indexes of the columns of the key and the time, if a record must have one of them."""
 
     def takes_header(self, row: list[str]) -> bool:
         """Return whether a row has the names of the columns, as in joined files. Later rows are read in its order."""
@@ -422,11 +424,10 @@ class _CsvRowConverter:
         names, known = self._compared(row)
         # A name counts for more in another column than its own, where data is less likely to have it.
         shared = sum(2 + (known.index(name) != index) for index, name in enumerate(names) if name and name in known)
-        if self._is_guess and shared > len(known) and not any(map(_VALUE.fullmatch, names)):
-            as_data = f"if it is data, add --skip-lines {self._head.line - 1}"
-            raise InputError(
-                line, f"may name other columns, as in files that were joined: {_if_names(line)}; {as_data}"
-            )
+        if shared > len(known) and not self.columns.same_columns and not any(map(_VALUE.fullmatch, names)):
+            as_names = _if_names(line) + " and leave out --columns" * bool(self.columns.given)
+            advice = f"{as_names}; if it is data, add --same-columns"
+            raise InputError(line, f"may name other columns, as in files that were joined: {advice}")
 
     def _compared(self, row: list[str]) -> tuple[list[str], list[str]]:
         """Return a row as names, and the names of the columns. Letter case counts only if it tells columns apart."""
@@ -435,8 +436,8 @@ class _CsvRowConverter:
             return list(map(str.casefold, names)), list(map(str.casefold, known))
         return names, known
 
-    def entry(self, line: int, row: list[str]) -> InputRecord:
-        """Make an entry of a row."""
+    def entry(self, line: int, row: list[str]) -> InputRecord | None:
+        """Make an entry of a row. Returns None for a row of totals that is to be left out."""
         if len(row) != len(self._names):
             row = self._fitted(line, row)
         if self._order is not None:
@@ -445,7 +446,9 @@ class _CsvRowConverter:
         if self._only_key is not None:
             return InputRecord(line, row[self._only_key].encode(), value)
         if self._key_and_time and not any(row[index].strip() for index in self._key_and_time):
-            advice = f"give it one of them, or leave it out by going on with --from-line {line + 1}"
+            if self.columns.skip_totals:
+                return None
+            advice = "add --skip-totals to leave out such rows, or --no-skip-totals to send them"
             raise InputError(line, f"has neither a key nor a time, like a row of totals or units: {advice}")
         try:
             return self.columns.entry(line, value, lambda name: row[self._column_indexes[name]])

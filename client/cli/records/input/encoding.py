@@ -8,6 +8,7 @@ from functools import partial
 
 from penstock.client import Admin, InvalidSchemaError, UnknownSchemaError
 from penstock.client.cli.records.input.entries import InputError, InputProgress, InputRecord
+from penstock.client.cli.records.lines import Export
 from penstock.client.schemas.codec import NotFramedError, SchemaText, head_of, id_of
 from penstock.client.schemas.field_values import UNSAID, Notation
 from penstock.client.schemas.json_values import json_encoder
@@ -179,10 +180,13 @@ def _encoded_compactly(encode: Callable[[bytes], bytes], data: bytes) -> bytes:
 def refusing_plain(entries: Iterable[InputRecord | None], parts: Collection[str]) -> Iterator[InputRecord | None]:
     """Pass the entries for a topic whose "key" or "value" has a schema. Raises InputError for one that is not encoded.
 
-    Tombstones pass, and so do exported records, since a copy keeps what its source had.
+    Tombstones pass, and so do the records of a raw export, since a copy keeps what its source had.
     """
     for entry in entries:
-        if entry is not None and not entry.is_exported:
+        if entry is not None and entry.export is not Export.RAW:
+            if entry.export is Export.DECODED:  # even its null may be a decoded value, and no tombstone
+                what = "was decoded by `penstock consume`, and lacks the bytes that the topic's schema needs"
+                raise InputError(entry.line, f"{what}: export without --decode, or add --no-encode for plain records")
             for part in parts:
                 _check_encoded(entry.line, part, getattr(entry, part))
         yield entry
@@ -194,5 +198,5 @@ def _check_encoded(line: int, part: str, data: bytes | None) -> None:
             id_of(data)
     except NotFramedError:
         what = f"has a {part} that is not encoded with the topic's schema, so consumers would stop at it"
-        advice = "add --encode to encode JSON or CSV, or --encoding binary if the topic has mixed records"
+        advice = "add --encode to encode JSON or CSV, or --no-encode if the topic has mixed records"
         raise InputError(line, f"{what}: {advice}") from None

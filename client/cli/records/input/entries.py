@@ -12,7 +12,7 @@ from decimal import Decimal
 from functools import partial
 from typing import NamedTuple
 
-from penstock.client.cli.records.lines import Headers
+from penstock.client.cli.records.lines import Export, Headers
 from penstock.client.date_formats import DateError, parse_date
 from penstock.client.places import AmbiguousTimeError, PositionSyntaxError, parse_moment
 from penstock.client.schemas.field_values import EpochUnit, since_1970
@@ -33,8 +33,8 @@ class InputRecord(NamedTuple):
     headers: Headers = ()
     partition: int | None = None
     timestamp_ms: int | None = None
-    is_exported: bool = False
-    """Whether `penstock consume` has written it."""
+    export: Export | None = None
+    """How `penstock consume` has written it, if it has."""
 
 
 class InputError(ValueError):
@@ -62,6 +62,8 @@ class InputProgress:
     """The number of rows above the header row."""
     repeated_headers: int = 0
     """The number of rows that repeat the header row, as in files that were joined."""
+    totals: int = 0
+    """The number of rows that --skip-totals has left out."""
     files: Sequence[str] = ()
     """Names of the files, if each is an entry."""
     separator: str | None = None
@@ -140,6 +142,15 @@ class ColumnMapping:
     """If False, a quote in CSV is an ordinary character. None means that quotes enclose cells, unless in doubt."""
     epoch_unit: EpochUnit | None = None
     """What a number in the column of the time counts. None means ms, unless in doubt."""
+    same_columns: bool = False
+    """Whether a later row of CSV with most of the names of the columns is data. If not, it is refused."""
+    skip_totals: bool | None = None
+    """Whether a row of CSV with neither a key nor a time is left out. None means that it is refused."""
+
+    @property
+    def key_and_time(self) -> Sequence[str]:
+        """The columns of the key and the time, if records have both."""
+        return (*self.key, self.timestamp) if self.key and self.timestamp is not None else ()
 
     @property
     def names(self) -> list[str]:

@@ -154,7 +154,7 @@ class InputSource:
             progress.files = [str(path or "standard input") for path in self.files]
             return whole(self.files, self.parser.key, progress)
         chunks = chunks_of(self.files[0], progress)
-        if self.encoding != BINARY or self.form is not InputFormat.LINES:
+        if self.encoding != BINARY:
             # Lines with a --delimiter are not decompressed: each record may be a compressed value by itself.
             chunks = unpacked(chunks, decompresses=self.form is not InputFormat.LINES or self.delimiter is None)
         if self.form is InputFormat.LINES:
@@ -171,8 +171,7 @@ class InputSource:
         return self._structured(chunks, progress)
 
     def _structured(self, chunks: Iterator[bytes], progress: InputProgress) -> Iterator[InputRecord | None]:
-        # These formats are always text. For them, "binary" only says that records need no schema.
-        text = as_utf8(chunks, None if self.encoding == BINARY else self.encoding, must_be_text=True)
+        text = as_utf8(chunks, self.encoding, must_be_text=True)
         form = self.form
         if form is InputFormat.AUTO:
             form, text = (InputFormat.CSV, text) if self._option_of_csv() else _found(text)
@@ -194,6 +193,8 @@ class InputSource:
         has_non_key_columns = len(columns.names) > len(columns.key)
         if self.whole_files and self.form is not InputFormat.LINES:
             return "--input", "does not apply to --whole-file"
+        if self.encoding == BINARY and self.form is not InputFormat.LINES:
+            return "--encoding", f"{self.form} is text, not {BINARY}"
         if self.form is InputFormat.PENSTOCK and columns.names:
             return "--key", "and columns do not apply to --input penstock: each record has its own"
         if self.parser.has_parts and not is_lines:
@@ -210,14 +211,23 @@ class InputSource:
 
     def _option_of_csv(self) -> str | None:
         """Return the name of a given option that only CSV has, or None."""
-        quoting = self.columns.quoting
-        used = {"--columns": self.columns.given, "--quoting": quoting, "--no-quoting": quoting is False}
+        columns = self.columns
+        used = {
+            "--columns": columns.given,
+            "--quoting": columns.quoting,
+            "--no-quoting": columns.quoting is False,
+            "--same-columns": columns.same_columns,
+            "--skip-totals": columns.skip_totals,
+            "--no-skip-totals": columns.skip_totals is False,
+        }
         return "--skip-lines" if self.skip_lines is not None else next(filter(used.get, used), None)
 
     def _problem_of_csv(self) -> tuple[str, str] | None:
         if (option := self._option_of_csv()) and self.form not in {InputFormat.CSV, InputFormat.AUTO}:
             hint = "; --from-line leaves out the first lines of other input" * (self.skip_lines is not None)
             return option, f"applies to --input csv{hint}"
+        if self.columns.skip_totals is not None and not self.columns.key_and_time:
+            return "--skip-totals", "needs --key and --timestamp-column: a row of totals is one that has neither"
         given = self.columns.given
         if "" in given or len(set(given)) < len(given):
             return "--columns", "needs a name of its own for each column, as in id,day,price"

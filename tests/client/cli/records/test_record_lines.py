@@ -10,6 +10,7 @@ from penstock.client import Record
 from penstock.client.cli.records.lines import (
     MAX_TIMESTAMP_MS,
     BytesEncoding,
+    Export,
     JsonLineRecord,
     LineFormatError,
     decode_json_line,
@@ -38,7 +39,7 @@ def test_every_record_comes_back_whole_from_one_line(record: Record, encoding: B
     assert line.endswith(b"\n")
     assert len(line.splitlines()) == 1
     there = JsonLineRecord(record.key, record.value, record.headers, record.partition, record.timestamp_ms)
-    assert decode_json_line(line) == there._replace(is_exported=True)
+    assert decode_json_line(line) == there._replace(export=Export.RAW)
 
 
 def test_only_the_value_is_needed() -> None:

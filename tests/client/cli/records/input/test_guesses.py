@@ -60,6 +60,20 @@ def test_stray_quotes_are_found_beside_other_rows(read: Read, rows: str, line: i
     assert f"line {line} has a quote that makes" in read(f"id|text|n\n{rows}".replace("|", separator), code=1)[1]
 
 
+@pytest.mark.parametrize("separator", [",", ";"])
+@pytest.mark.parametrize("from_line", ["1", "4"])
+def test_a_space_after_the_separator_does_not_hide_stray_quotes(read: Read, separator: str, from_line: str) -> None:
+    text = 'id,note\n1, hello\n2,"big\n3, small\n4, 12"\n5, x\n'.replace(",", separator)
+    assert "line 3 has a quote that makes" in read(text, "--from-line", from_line, code=1)[1]
+    assert [row["id"] for row in values(read(text, "--no-quoting")[0])] == list("12345")
+
+
+def test_prose_that_looks_like_rows_is_read_as_advised(read: Read) -> None:
+    text = 'id,address\n1,"Main St\nSpringfield, IL"\n'
+    assert "if they enclose cells, add --quoting" in read(text, code=1)[1]
+    assert values(read(text, "--quoting")[0]) == [{"id": "1", "address": "Main St\nSpringfield, IL"}]
+
+
 @pytest.mark.parametrize("cell", ['"open', '"a" b'])
 def test_an_error_of_quotes_names_the_option(read: Read, cell: str) -> None:
     assert "--no-quoting" in read(f"id\tsays\n1\t{cell}\n", code=1)[1]
@@ -78,6 +92,10 @@ def test_an_error_of_quotes_names_the_option(read: Read, cell: str) -> None:
         "0,1,alice",
         "2001,alice,berlin",
         "alice,2001,berlin",
+        "Casablanca,1942",
+        "alice,0,1",
+        "ada,12:30,tea",
+        "ada,$5.00,tea",
         "1.000e+00,2.5e-01",
         "a,.5,1E3",
         "2026-01-01,2026-01-02,2026-01-03,x",
@@ -102,14 +120,13 @@ def test_a_key_shows_the_row_of_names_unless_it_looks_like_data_too(read: Read) 
         "id,day,price\n17,2026-01-02,3.5\n",
         "country,2019,2020\nPeru,1,2\n",
         "country,2001,2002,total\nPeru,1,2,3\n",
-        "country,2020\nPeru,1\n",
         "2001,2002\n1,2\n",
         ",0,1\n0,a,b\n",
         "0,1,2,label\n5,6,7,cat\n",
         "place,1/22/20,1/23/20,1/24/20\nPeru,0,0,1\n",
         "1st,2nd try,@type,24h\na,b,c,d\n",
         'id,address,zip\n1,"Main St 1\nSpringfield, IL",7\n',
-        'id,address\n1,"Main St\nSpringfield, IL"\n2,"Elm St\nSalem"\n3,"Oak St\nSalem, OR, US"\n',
+        'id,address\n2,"Elm St\nSalem"\n3,"Oak St\nSalem, OR, US"\n',
         'id,note\n1,"ends its line\n"\n',
         'id,json\n1,"{""a"":1,\n""b"":2,\n""c"":3}"\n',
         'note\n"two\nlines"\n',
@@ -145,11 +162,33 @@ def test_a_row_of_units_or_totals_is_refused(read: Read) -> None:
     text, options = "who,at,sum\n,,EUR\nada,,1\n,2026-01-31,2\n, ,3\n", ("--key", "who", "--timestamp-column", "at")
     told = read(text, *options, code=1)[1]
     assert "line 2 has neither a key nor a time" in told
-    assert "--from-line 3" in told
-    records, told = read(text, *options, "--from-line", "3", code=1)
-    assert [record["line"] for record in records] == [3, 4]
-    assert "line 5 has neither a key nor a time" in told
+    skip, send = re.findall("--[a-z-]+", told)
+    assert [record["line"] for record in read(text, *options, skip)[0]] == [3, 4]
+    assert [record["line"] for record in read(text, *options, send)[0]] == [2, 3, 4, 5]
     assert len(read(text, "--key", "who")[0]) == 4
+
+
+@pytest.mark.parametrize(
+    ("options", "line"),
+    [
+        ((), 4),
+        (("--skip-lines", "1"), 4),
+        (("--from-line", "5"), 4),
+        (("--skip-lines", "2", "--columns", "id,name,city"), 4),
+        (("--skip-lines", "3", "--from-line", "4"), 6),
+    ],
+)
+def test_no_position_hides_a_row_with_other_names(read: Read, options: tuple[str, ...], line: int) -> None:
+    text = "Report\nid,name,city\n1,ada,Rome\nid,city,zip\n2,Paris,75001\nid,name,zip\n3,bob,10115\n"
+    records, told = read(text, "--key", "id", *options, code=1)
+    assert f"line {line} may name other columns" in told
+    assert all(record["line"] < line for record in records)
+
+
+def test_data_that_looks_like_other_names_is_read_as_advised(read: Read) -> None:
+    text = "field,type\nage,int\ntype,text\nfield,type\nday,date\n"
+    assert "if it is data, add --same-columns" in read(text, code=1)[1]
+    assert [row["field"] for row in values(read(text, "--same-columns")[0])] == ["age", "type", "day"]
 
 
 def test_a_column_of_times_may_count_another_unit(read: Read) -> None:
@@ -193,6 +232,10 @@ def test_given_names_get_the_separator_that_fits_them(read: Read, text: str, nam
         (("--columns", "a,b"), "json", 2, "applies to --input csv"),
         (("--no-quoting",), "lines", 2, "applies to --input csv"),
         (("--quoting",), "json", 2, "applies to --input csv"),
+        (("--same-columns",), "json", 2, "applies to --input csv"),
+        (("--no-skip-totals",), "lines", 2, "applies to --input csv"),
+        (("--skip-totals", "--key", "a"), "csv", 2, "needs --key and --timestamp-column"),
+        (("--encoding", "binary"), "csv", 2, "csv is text, not binary"),
         (("--point", "decimal"), "csv", 2, "needs --input csv and --encode"),
         (("--point", "decimal", "--decimal-comma", "--encode"), "csv", 2, "no decimal mark"),
         (("--epoch-unit", "seconds"), "csv", 2, "needs --encode or --timestamp-column"),

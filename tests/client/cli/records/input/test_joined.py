@@ -76,7 +76,6 @@ def test_data_may_have_some_of_the_names(tmp_path: Path, row: bytes) -> None:
 
 @pytest.mark.parametrize("data", [b"who,amount,at\na,1,now\ntotal,who,at\n2,b,now\n", b"who,n\na,1\ntotal,who\n2,b\n"])
 def test_a_row_with_most_of_the_names_is_refused(tmp_path: Path, data: bytes) -> None:
-    with pytest.raises(InputError, match=r"line 3 may name other columns.*--skip-lines 2; .* --skip-lines 0"):
+    with pytest.raises(InputError, match=r"line 3 may name other columns.*--skip-lines 2; .* --same-columns"):
         _read(tmp_path, data, InputFormat.CSV)
     assert [key for key, _ in _read(tmp_path, data, InputFormat.CSV, skip_lines=2, from_line=3)[0]] == [b"b"]
-    assert len(_read(tmp_path, data, InputFormat.CSV, skip_lines=0)[0]) == 3

@@ -26,7 +26,7 @@ def _read(
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
 def test_quotes_separators_and_ends_of_lines(size: int, end: str, separator: str) -> None:
     rows = [["customer", "note"], ['"ada-1"', f'"two;{end}{end}and, a\t"'], ["bob-2", '"say ""hi"""']]
-    columns = ColumnMapping(("customer",), quoting=True if separator == "\t" else None)  # these lines look like rows
+    columns = ColumnMapping(("customer",), quoting=True if separator in "\t," else None)  # these lines look like rows
     read = _read(end.join(separator.join(row) for row in rows), columns, size=size)
     assert [(entry.line, entry.key) for entry in read] == [(2, b"ada-1"), (5, b"bob-2")]
     values = [json.loads(entry.value or b"") for entry in read]
