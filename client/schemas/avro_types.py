@@ -36,7 +36,14 @@ from uuid import UUID
 
 from google.protobuf.message import Message
 
-from penstock.client.schemas.exact_values import Convert, MismatchError, check_class, check_derived, derived_fields
+from penstock.client.schemas.exact_values import (
+    Convert,
+    MismatchError,
+    check_class,
+    check_derived,
+    check_member,
+    derived_fields,
+)
 from penstock.client.schemas.exact_values import shown as shown
 
 # ---- The fields of dataclasses and pydantic models: names, types and defaults.
@@ -69,6 +76,11 @@ def is_pydantic(kind: Any) -> bool:
     return pydantic is not None and isinstance(kind, type) and issubclass(kind, pydantic.BaseModel)
 
 
+def is_root_model(kind: Any) -> bool:
+    """Return whether this is a pydantic model that stands for the value of its only field, `root`."""
+    return bool(getattr(kind, "__pydantic_root_model__", False))
+
+
 def fields_of(model: type) -> list[ModelField]:
     """Return the fields in their order. Raises TypeError if the name of a type cannot be found."""
     if hasattr(model, "__pydantic_fields__"):  # pydantic's dataclasses have it too
@@ -91,6 +103,8 @@ def maker_of(model: type) -> Callable[[Mapping[str, Any]], Any]:
     if not is_pydantic(model):
         return lambda values: model(**values)
     validate: Callable[..., Any] = model.model_validate  # type: ignore[attr-defined]  # of pydantic
+    if is_root_model(model):
+        return lambda values: validate(values["root"])
     if any(field.validation_alias for field in model.model_fields.values()):  # type: ignore[attr-defined]  # the same
         return lambda values: validate(values, by_alias=False, by_name=True)
     return validate
@@ -212,6 +226,8 @@ class AvroUnionConverter:
         branch = next(filter(None, bases), None) or next(others, None)
         if branch is None:
             raise MismatchError(f"{shown(value)} has none of the types that are allowed here")
+        if is_model(model := branch[0].kinds[0]):
+            check_member(model, value)
         return branch
 
     def load(self, value: Any) -> Any:

@@ -53,6 +53,14 @@ def check_class(model: type, value: Any) -> None:
         )
 
 
+def check_member(model: type, value: Any) -> None:
+    """Refuse an object of any subclass of a union's class: readers of a union go by the class. Raises MismatchError."""
+    check_class(model, value)
+    kind = type(value)
+    if kind is not model and getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") is not model:
+        raise MismatchError(f"{kind.__name__} would come as its base class {model.__name__}. Name it in the union")
+
+
 def _field_names(model: type) -> list[str]:
     if dataclasses.is_dataclass(model):
         return [field.name for field in dataclasses.fields(model)]

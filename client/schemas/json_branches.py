@@ -1,10 +1,11 @@
 """Tells the branches of a union in a JSON Schema apart. Pure.
 
 JSON does not name an object's class. Only its keys and their values show which branch it was written as. The object of
-a class always has all of that class's keys. A "node" is a schema or a part of one.
+a class has exactly that class's keys, unless its node is open or has `OTHER_KEYS`.
+A "node" is a schema or a part of one.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from itertools import combinations
 from typing import Any, TypeAlias
 from urllib.parse import unquote
@@ -12,6 +13,9 @@ from urllib.parse import unquote
 Node: TypeAlias = dict[str, Any]
 _TARGET = "(target)"
 """The node that a `$ref` leads to."""
+OTHER_KEYS = "(other keys)"
+"""The properties that a class may leave out, and the keys that it may add. No registered schema has this: only the
+class knows its excluded and computed fields."""
 _VALUES = ("const", "enum", "default", "examples")
 _TYPES = {
     type(None): "null", bool: "boolean", int: "number", float: "number", str: "string", list: "array", dict: "object",
@@ -101,6 +105,25 @@ def _values(node: Node) -> list[Any] | None:
     return [node["const"]] if "const" in node else node.get("enum")
 
 
+def classes_in(root: Any) -> list[Node]:
+    """Return the nodes of all classes in a schema."""
+    return [node for node in _nodes(root) if "properties" in node]
+
+
+def _certain_keys(node: Node) -> set[str]:
+    return set(node.get("properties", ())).difference(node.get(OTHER_KEYS, ()))
+
+
+def known_keys(node: Node) -> set[str]:
+    """Return the keys that the objects of a class may have, besides the extra ones of an open class."""
+    return {*node.get("properties", ()), *node.get(OTHER_KEYS, ())}
+
+
+def is_open(node: Node) -> bool:
+    """Return whether an object may have any further keys."""
+    return node.get("additionalProperties") is not False
+
+
 def tags_of(node: Node) -> dict[str, list[Any]]:
     """Return the properties of an object that may have only certain values, with these values."""
     tags = {}
@@ -139,7 +162,7 @@ def _alike_among(nodes: Sequence[Any], seen: set[frozenset[int]]) -> tuple[Node,
 
 
 def are_apart(one: Node, other: Node, around: frozenset[tuple[int, int]] = frozenset()) -> bool:
-    """Return whether no value is of both branches. `around` are the pairs of objects that they are inside."""
+    """Return whether no value is of both branches, unless by extra keys. `around` are the pairs that they are in."""
     ours, theirs = _values(one), _values(other)
     if ours is not None and theirs is not None:
         return not any(value in theirs for value in ours)
@@ -147,7 +170,7 @@ def are_apart(one: Node, other: Node, around: frozenset[tuple[int, int]] = froze
         return True
     if "properties" not in one or "properties" not in other or (id(one), id(other)) in around:
         return False
-    if _has_more(one, other) or _has_more(other, one):
+    if _certain_keys(one) - known_keys(other) or _certain_keys(other) - known_keys(one):
         return True
     around |= {(id(one), id(other))}
     return any(
@@ -156,12 +179,8 @@ def are_apart(one: Node, other: Node, around: frozenset[tuple[int, int]] = froze
             for first in branches_of([one["properties"][name]])
             for second in branches_of([other["properties"][name]])
         )
-        for name in one["properties"].keys() & other["properties"].keys()
+        for name in one["properties"].keys() & other["properties"].keys() & (_certain_keys(one) | _certain_keys(other))
     )
-
-
-def _has_more(one: Node, other: Node) -> bool:
-    return other.get("additionalProperties") is False and not one["properties"].keys() <= other["properties"].keys()
 
 
 # ---- The branch of a value.
@@ -171,12 +190,11 @@ class BranchFinder:
     """A finder of the branch that an object was written as."""
 
     def __init__(self, objects: Sequence[Node]) -> None:
-        self._objects = [(one, one.get("properties", {}).keys(), tags_of(one)) for one in objects]
-        by_keys = [frozenset(keys) for _, keys, _ in self._objects]
+        self._objects = [(one, tags_of(one)) for one in objects]
         self._by_keys = {
-            keys: [one]
-            for keys, one in zip(by_keys, objects, strict=True)
-            if by_keys.count(keys) == 1 and all(other.get("additionalProperties") is False for other in objects)
+            frozenset(one["properties"]): [one]
+            for one in objects
+            if "properties" in one and not any(_may_pass_for(other, one) for other in objects if other is not one)
         }
 
     def find(self, value: Mapping[str, Any]) -> list[Node]:
@@ -184,20 +202,39 @@ class BranchFinder:
         if found := self._by_keys.get(frozenset(value)):
             return found
         tagged = [
-            (one, keys)
-            for one, keys, tags in self._objects
+            one
+            for one, tags in self._objects
             if all(value[name] in values for name, values in tags.items() if name in value)
         ]
-        if len(tagged) > 1:  # a class may write more keys than its schema has, or fewer: computed and excluded ones
-            distances = [len(keys ^ value.keys()) for _, keys in tagged]
-            fitting = [one for one, _ in tagged if _fits(one, value)]
-            least = [one for (one, _), distance in zip(tagged, distances, strict=True) if distance == min(distances)]
-            return [one for one in least if any(one is other for other in fitting)] or fitting or least
-        return [one for one, _ in tagged]
+        if len(tagged) < 2:
+            return tagged
+        ranks = [_rank(one, value) for one in tagged]
+        return [one for one, rank in zip(tagged, ranks, strict=True) if rank == min(ranks)]
 
 
-def _fits(branch: Node, value: Any) -> bool:
-    """Return whether a value has what `are_apart` looks at: the branch's type, values and keys."""
+def _may_pass_for(one: Node, other: Node) -> bool:
+    """Return whether an object with exactly the keys of `other` may be of `one`."""
+    keys = other["properties"].keys()
+    return _writes(one, keys) or (keys >= set(one.get("required", ())) and bool(differing_tags(one, other)))
+
+
+def _writes(node: Node, keys: Set[str]) -> bool:
+    """Return whether a class writes objects with these keys."""
+    return keys >= _certain_keys(node) and (is_open(node) or keys <= known_keys(node))
+
+
+def _rank(branch: Node, value: Mapping[str, Any]) -> tuple[int, ...]:
+    """Return how badly an object fits. A serializer may change types, and other writers leave out optional keys."""
+    return (
+        not _fits(branch, value, by_keys=True),
+        not _writes(branch, value.keys()),
+        not _fits(branch, value, by_keys=False),
+        len(value.keys() - known_keys(branch)),
+    )
+
+
+def _fits(branch: Node, value: Any, *, by_keys: bool) -> bool:
+    """Return whether a value has the branch's type, values and required keys, or `by_keys` those that it writes."""
     if (values := _values(branch)) is not None:
         return value in values
     if _TYPES[type(value)] not in _types(branch):
@@ -205,9 +242,8 @@ def _fits(branch: Node, value: Any) -> bool:
     if not isinstance(value, dict) or "properties" not in branch:
         return True
     properties = branch["properties"]
-    if branch.get("additionalProperties") is False and properties.keys() != value.keys():
-        return False
-    return all(name in value for name in branch.get("required", ())) and all(
-        any(_fits(one, value[name]) for one in branches_of([properties[name]]))
+    has_keys = _writes(branch, value.keys()) if by_keys else value.keys() >= set(branch.get("required", ()))
+    return has_keys and all(
+        any(_fits(one, value[name], by_keys=by_keys) for one in branches_of([properties[name]]))
         for name in properties.keys() & value.keys()
     )

@@ -13,7 +13,8 @@ from penstock.client.errors import InvalidSchemaError
 from penstock.client.schemas.codec import HEAD_BYTES, MAX_VALUE_DEPTH, Decode, EncodingError, SchemaText, library
 from penstock.client.schemas.exact_values import shown
 from penstock.client.schemas.json_branches import alike_in, branches_of, linked, title_of
-from penstock.client.schemas.json_reading import ReadClass, chooser
+from penstock.client.schemas.json_class_schemas import linked_schema, registered_schema
+from penstock.client.schemas.json_reading import ReadClass, add_other_keys, chooser
 from penstock.client.schemas.json_writing import ValueChecks
 from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas.json_drafts import dialect_note, draft_of
@@ -59,11 +60,11 @@ class JsonModelCodec:
         pydantic = library("pydantic", "JSON for classes")
         try:
             self._adapter = pydantic.TypeAdapter(kind)
-            schema = self._adapter.json_schema(schema_generator=_generator())
+            schema = registered_schema(self._adapter)
         except pydantic.errors.PydanticUserError as error:
             raise TypeError(f"{getattr(kind, '__name__', kind)} has no JSON Schema: {error.message}") from error
         self._kind = kind
-        self.schema = SchemaText("json", json.dumps(_closed(schema)))
+        self.schema = SchemaText("json", json.dumps(schema))
         self._dump = self._adapter.serializer.to_python
         self._adapter_of: Callable[[Any], Any] = cache(pydantic.TypeAdapter)
         self._check = ValueChecks(self._adapter_of).of([kind]).check
@@ -71,7 +72,7 @@ class JsonModelCodec:
 
     def check_unions(self) -> None:
         """Raise TypeError if readers could not tell which class of a union an object has."""
-        if alike := alike_in(linked(json.loads(self.schema.text), {})):
+        if alike := alike_in(linked_schema(self._adapter)):
             one, other = map(title_of, alike)
             raise TypeError(
                 f"JSON cannot tell {one} from {other}, since it does not name an object's class. Give each class a "
@@ -93,7 +94,9 @@ class JsonModelCodec:
     def decoder(self, written: SchemaText) -> Decode:
         """See SchemaCodec."""
         _check_format(written)
-        choose = chooser(linked(json.loads(written.text), _texts(written.uses)), self._kind, self._described)
+        root, used = json.loads(written.text), _texts(written.uses)
+        add_other_keys([root, *used.values()], linked_schema(self._adapter))
+        choose = chooser(linked(root, used), self._kind, self._described)
         if choose is None:
             load = self._adapter.validate_json
             return lambda data: load(data[HEAD_BYTES:])
@@ -102,28 +105,13 @@ class JsonModelCodec:
 
     def _described(self, kind: Any) -> ReadClass:
         adapter = self._adapter_of(kind)
-        schema = _closed(adapter.json_schema(schema_generator=_generator()))
-        return ReadClass(kind, branches_of([linked(schema, {})])[0], _maker(adapter))
+        return ReadClass(kind, branches_of([linked_schema(adapter)])[0], _maker(adapter))
 
 
 def _maker(adapter: Any) -> Callable[[Any], Any]:
     """Return a function that validates parsed JSON. It is not strict, since a time, for example, is still a text."""
     validate = adapter.validator.validate_python
     return lambda value: validate(value, strict=False)
-
-
-def _generator() -> Any:
-    """Make pydantic's schema generator. It leaves out defaults that JSON cannot represent."""
-    base = library("pydantic.json_schema", "JSON").GenerateJsonSchema
-
-    def encode_default(self: Any, default: Any) -> Any:
-        try:
-            return base.encode_default(self, default)
-        except UnicodeDecodeError as error:  # a default of bytes; pydantic before 2.14 does not catch this
-            raise library("pydantic_core", "JSON").PydanticSerializationError(str(error)) from error
-
-    members = {"ignored_warning_kinds": {"non-serializable-default"}, "encode_default": encode_default}
-    return type("Generator", (base,), members)
 
 
 def validator(schema: SchemaText) -> Callable[[Any], Any]:
@@ -192,18 +180,6 @@ def _texts(uses: Mapping[str, SchemaText]) -> dict[str, Any]:
         documents |= _texts(used.uses)
         documents[name] = json.loads(used.text)
     return documents
-
-
-def _closed(schema: Any) -> Any:
-    """Forbid additional properties in objects that list theirs, so that later versions can add some compatibly."""
-    if isinstance(schema, list):
-        return [_closed(part) for part in schema]
-    if not isinstance(schema, dict):
-        return schema
-    closed = {name: _closed(part) if name != "default" else part for name, part in schema.items()}
-    if "properties" in schema and schema.get("type") == "object":
-        closed.setdefault("additionalProperties", False)
-    return closed
 
 
 def _check_format(written: SchemaText) -> None:

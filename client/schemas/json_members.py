@@ -8,7 +8,15 @@ from typing import Any, Self
 
 from typing_extensions import is_typeddict
 
-from penstock.client.schemas.avro_types import NO_DEFAULT, ModelField, bare, fields_of, is_model, members_of
+from penstock.client.schemas.avro_types import (
+    NO_DEFAULT,
+    ModelField,
+    bare,
+    fields_of,
+    is_model,
+    is_root_model,
+    members_of,
+)
 
 
 @dataclass
@@ -26,6 +34,8 @@ class Members:
     others: list[Any] = field(default_factory=list)
     is_any: bool = False
     """A member is `Any`, or is a type about which nothing is known here."""
+    count: int = 0
+    """How many members there are besides None."""
 
     @classmethod
     def of(cls, kinds: Sequence[Any]) -> Self:
@@ -34,6 +44,7 @@ class Members:
         for kind in kinds:
             for member in members_of(kind):
                 members._add(*bare(member))
+                members.count += bare(member)[0] is not type(None)
         return members
 
     @property
@@ -47,7 +58,7 @@ class Members:
             self.others += map(type, parts)
         elif origin in (Any, object) or not isinstance(origin, type) or _is_written_as_any(annotations):
             self.is_any = True
-        elif getattr(origin, "__pydantic_root_model__", False):
+        elif is_root_model(origin):
             self.others.append(origin)
             for member in members_of(fields_of(origin)[0].kind):
                 self._add(*bare(member))

@@ -37,6 +37,14 @@ def chooser(written: Any, kind: Any, describe: Callable[[Any], ReadClass]) -> Co
     return convert if planner.is_needed else None
 
 
+def add_other_keys(written: Any, own: Any) -> None:
+    """Give the classes of the writer's schema the `OTHER_KEYS` of their namesakes in the reader's."""
+    known = [one for one in branches.classes_in(own) if one.get(branches.OTHER_KEYS)]
+    for node in branches.classes_in(written) if known else ():
+        namesakes = (one for one in known if _are_namesakes(one, node))
+        node[branches.OTHER_KEYS] = [key for one in namesakes for key in one[branches.OTHER_KEYS]]
+
+
 class _Planner:
     """A walk through the writer's schema and the reader's type together."""
 
@@ -150,25 +158,31 @@ def _name(node: Node) -> str | None:
     return re.sub(r"[\W_]", "", title).casefold() if is_name and title else None
 
 
+def _are_namesakes(one: Node, other: Node) -> bool:
+    if _name(one) is not None:
+        return _name(one) == _name(other)
+    return "properties" in one and "title" in one and one["title"] == other.get("title")
+
+
 def _rejects(read: Node, written: Node) -> bool:
     """Return whether a reader's class takes none of the objects of a writer's branch."""
-    is_closed = "properties" in written and written.get("additionalProperties") is False
-    lacks_field = is_closed and not written["properties"].keys() >= set(read.get("required", ()))
+    is_closed = "properties" in written and not branches.is_open(written)
+    lacks_field = is_closed and not branches.known_keys(written) >= set(read.get("required", ()))
     return lacks_field or bool(branches.differing_tags(read, written))
 
 
 def _target(node: Node, written: list[Node], classes: list[ReadClass]) -> ReadClass | None:
-    """Return the reader's class for a writer's branch: that of its name, or the only one that it can have become."""
+    """Return the reader's class for a writer's branch: that of its name, or else that of its tag."""
     names = set(map(_name, written)) - {None}
-    namesakes = [one for one in classes if _name(node) is not None and _name(one.node) == _name(node)]
-    if len(namesakes) == 1 and sum(_name(one) == _name(node) for one in written) == 1:
+    namesakes = [one for one in classes if _are_namesakes(node, one.node)]
+    if len(namesakes) == 1 and sum(_are_namesakes(node, one) for one in written) == 1:
         return namesakes[0]
     free = [one for one in namesakes or classes if not _rejects(one.node, node)]
     free = free if namesakes else [one for one in free if _name(one.node) not in names]
     others = [one for one in written if one is not node]
     found = [one for one in free if _shares_tag(node, one.node, [*others, *(c.node for c in classes if c is not one)])]
-    if not found and (namesakes or (others and names.isdisjoint(_name(one.node) for one in classes))):
-        keys = node.get("properties", {}).keys()  # the names say nothing, as in a union that is renamed as a whole
+    if not found and (namesakes or (others and _name(node) is None)):
+        keys = node.get("properties", {}).keys()  # it has no name, or one that several classes have
         if not any(one.get("properties", {}).keys() == keys for one in others):
             found = [one for one in free if one.node.get("properties", {}).keys() == keys]
     return found[0] if len(found) == 1 else None

@@ -2,24 +2,30 @@
 
 It leaves out the fields of a subclass, writes an object of any class that has the right attributes, rounds an integer
 in a `float`, writes None for any type, makes null of NaN where the type is `Any`, and masks secrets.
+In a union, it writes an object with keys that readers would take for those of another class.
 """
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
+from itertools import combinations
 from math import isfinite
 from typing import Any, TypeAlias
 
+from penstock.client.schemas import json_branches as branches
 from penstock.client.schemas.avro_types import is_model
 from penstock.client.schemas.codec import library
 from penstock.client.schemas.exact_values import (
     MismatchError,
     check_class,
     check_derived,
+    check_member,
     derived_fields,
     exact_float,
     shown,
 )
+from penstock.client.schemas.json_branches import BranchFinder, Node
+from penstock.client.schemas.json_class_schemas import linked_schema
 from penstock.client.schemas.json_members import Members, class_of, fields_in
 
 _Check: TypeAlias = Callable[[Any], object]
@@ -33,6 +39,7 @@ class ValueChecks:
     def __init__(self, adapter_of: Callable[[Any], Any], *, refuses_secrets: bool = False) -> None:
         """`adapter_of` returns pydantic's TypeAdapter for a type."""
         self.adapter_of, self.refuses_secrets = adapter_of, refuses_secrets
+        self.schema_of = cache(linked_schema)
         self._objects: dict[type, _Check] = {}
         self._any = TypeCheck(self, [Any])
 
@@ -122,11 +129,14 @@ class TypeCheck:
         if model is None:
             expected = " or ".join(one.__name__ for one in models if one is not type(None))
             return partial(_refuse, f"is no {expected}") if members.classes else None
-        checks = [] if model is kind else [partial(check_class, model)]
+        check_subclass = check_member if members.count > 1 else check_class
+        checks: list[_Check] = [] if model is kind else [partial(check_subclass, model)]
         earlier = models[: models.index(model)] if model in models else []
         if base := next((one for one in earlier if one in model.__mro__), None):
             adapters = self._checks.adapter_of(base | model), self._checks.adapter_of(model)
             checks.append(partial(_check_beside_base, base, model, adapters))
+        if len(members.classes) > 1 and model in models[: len(members.classes)]:
+            checks += _branch_checks(self._checks, members.classes, models.index(model))
         fields = self._checks.of_object(model)
         return partial(_check_all, [*checks, fields]) if checks else fields
 
@@ -160,6 +170,37 @@ def _check_beside_base(base: type, model: type, adapters: tuple[Any, Any], value
     if in_union != alone:
         first, second = model.__name__, base.__name__
         raise MismatchError(f"{shown(value)} would be written as its base class: write the union as {first} | {second}")
+
+
+def _branch_checks(checks: ValueChecks, classes: Sequence[Any], index: int) -> list[_Check]:
+    """Return the check of one class of a union, or none if the schema alone shows that readers find that class."""
+    adapters = list(map(checks.adapter_of, classes))
+    schemas = list(map(checks.schema_of, adapters))
+    nodes = [branches.branches_of([schema])[0] for schema in schemas]
+    inside = (node for schema in schemas for node in branches.classes_in(schema))
+    has_fixed_keys = not any(branches.OTHER_KEYS in node or branches.is_open(node) for node in inside)
+    if has_fixed_keys or all(branches.differing_tags(*pair) for pair in combinations(nodes, 2)):
+        return []
+    registered = [branches.branches_of([checks.schema_of(one, with_other_keys=False)])[0] for one in adapters]
+    find, find_without_class = BranchFinder(nodes).find, BranchFinder(registered).find
+    dump = adapters[index].serializer.to_python
+
+    def check(value: Any) -> None:
+        plain = dump(value, mode="json", by_alias=True)
+        if type(plain) is dict:
+            _refuse_others(value, [one for one in find(plain) if one is not nodes[index]])
+            if not any(one is registered[index] for one in find_without_class(plain)):
+                _refuse_others(value, find_without_class(plain))
+
+    return [check]
+
+
+def _refuse_others(value: Any, others: Sequence[Node]) -> None:
+    if others:
+        raise MismatchError(
+            f"{shown(value)} could be read as {branches.title_of(others[0])}, by its keys. "
+            "Give each class a Literal field with a value of its own"
+        )
 
 
 def _check_places(places: Iterable[TypeCheck], values: Iterable[Any]) -> None:

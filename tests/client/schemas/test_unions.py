@@ -90,6 +90,32 @@ def test_a_class_that_the_reader_lacks_is_named_and_becomes_no_other(place: str,
             through(writer, put(Refunded(1, "x")), placed(place, read)[0], format_)
 
 
+def test_a_class_becomes_no_other_that_has_its_fields(place: str, format_: str) -> None:
+    writer, put = placed(place, Cancelled | Shipped)
+    for read in (Paid, Paid | made("Note", text=str), Paid | made("Parcel", parcel=str)):
+        with pytest.raises(ValueError, match=r"was written as Cancelled, but the consumer has .*Paid"):
+            through(writer, put(Cancelled(1)), placed(place, read)[0], format_)
+
+
+def test_a_union_refuses_a_subclass_that_it_does_not_name(place: str, format_: str) -> None:
+    prepaid = type("Prepaid", (Paid,), {})
+    writer, put = placed(place, Paid | Shipped)
+    with pytest.raises(EncodingError, match="Prepaid would come as its base class Paid"):
+        through(writer, put(prepaid(1)), writer, format_)
+
+
+def test_a_subclass_with_the_same_fields_passes_where_there_is_no_choice(format_: str) -> None:
+    for kind in (Paid, Paid | None):
+        assert through(kind, type("Prepaid", (Paid,), {})(1), kind, format_) == Paid(1)
+
+
+def test_a_root_model_is_read_by_its_class(place: str, format_: str) -> None:
+    for kind, value in [(Paid | Shipped, Shipped("a")), (list[str], ["a"]), (dict[str, str], {"root": "a"})]:
+        root = type("Root", (pydantic.RootModel[kind],), {})
+        whole, put = placed(place, root)
+        assert through(whole, put(root(value)), whole, format_) == put(root(value))
+
+
 def test_a_union_in_a_class_that_contains_itself(format_: str) -> None:
     tree = Tree([Tree([Paid(1)]), Refunded(2), Paid(3)])
     assert through(Tree, tree, Tree, format_) == tree
@@ -229,8 +255,8 @@ def test_json_finds_a_union_in_any_container() -> None:
 def test_a_class_keeps_its_fields_in_a_union_with_its_base(format_: str) -> None:
     base = made("Base", amount=float, part=Paid)
     derived = make_dataclass("Derived", [("reason", str)], bases=(base,))
-    plain, plain_part = type("Plain", (derived,), {}), type("PlainPaid", (Paid,), {})
-    for value in (derived(5, Paid(1), "x"), plain(5, Paid(1), "x"), derived(5, plain_part(1), "x")):
+    plain_part = type("PlainPaid", (Paid,), {})
+    for value in (derived(5, Paid(1), "x"), derived(5, plain_part(1), "x")):
         assert through(derived | base, value, base | derived, format_) == derived(5, Paid(1), "x")
         if format_ == "avro":
             assert through(base | derived, value, base | derived) == derived(5, Paid(1), "x")
@@ -242,10 +268,9 @@ def test_a_class_keeps_its_fields_in_a_union_with_its_base(format_: str) -> None
 
 
 def test_a_json_reader_may_have_other_names_where_that_is_unambiguous() -> None:
-    view, parcel = made("View", order=int), made("Parcel", parcel=str)
+    view = made("View", order=int)
     tagged = made("Payment", order=int, kind=Literal["paid"])
     assert through(Paid, Paid(1), view, "json") == view(1)
-    assert through(Paid | Shipped, Shipped("a"), view | parcel, "json") == parcel("a")
     assert through(TaggedPaid | TaggedCancelled, TaggedPaid(1), tagged, "json") == tagged(1, "paid")
     assert through(TaggedPaid, TaggedPaid(1), TaggedCancelled | tagged, "json") == tagged(1, "paid")
     with pytest.raises(ValueError, match="written as Cancelled, but the consumer has Payment"):
@@ -270,3 +295,103 @@ def test_json_whose_writer_had_classes_that_look_alike_is_undecodable() -> None:
     written = {"oneOf": [{"$ref": "paid"}, {"$ref": "cancelled"}]}
     with pytest.raises(ValueError, match="written as Paid or as Cancelled, which its JSON does not tell apart"):
         read_json(written, {"order": 1}, Paid | Cancelled, paid=paid, cancelled=cancelled)
+
+
+# ---- JSON of classes that write other keys than their schema has.
+
+
+def model(name: str, extra: Any = None, /, **fields: Any) -> Any:
+    return pydantic.create_model(name, __config__={"extra": extra}, **fields)
+
+
+EXCLUDED = (str, pydantic.Field("", exclude=True))
+User, Login = model("User", id=int), model("Login", id=int, password=EXCLUDED)
+Noted = model("Noted", id=int, note=(str | None, pydantic.Field(None, exclude_if=lambda note: note is None)))
+
+
+class Doubled(pydantic.BaseModel):
+    id: int
+
+    @pydantic.computed_field
+    def twice(self) -> int:
+        return 2 * self.id
+
+
+class Sparse(pydantic.BaseModel):
+    id: int
+    note: str | None = None
+
+    @pydantic.model_serializer(mode="wrap")
+    def without_none(self, write: Any) -> Any:
+        return {name: value for name, value in write(self).items() if value is not None}
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "stored"),
+    [
+        (Login, User, {"id": 1}),
+        (Noted, User, {"id": 1}),
+        (made("Login", id=int, password=(Annotated[str, pydantic.Field(exclude=True)], "")), User, {"id": 1}),
+        (Doubled, model("Pair", id=int, twice=int), {"id": 1, "twice": 2}),
+        (model("Outer", part=Login), model("Other", part=User), {"part": {"id": 1}}),
+    ],
+)
+def test_json_classes_look_alike_by_the_keys_that_they_write(one: Any, other: Any, stored: Any) -> None:
+    for kind in (one | other, other | one):
+        with pytest.raises(TypeError, match="JSON cannot tell"):
+            Schema(kind, format="json")
+        read = Schema(kind).decoder(Schema(kind).codec("json").schema)
+        with pytest.raises(ValueError, match="which its JSON does not tell apart"):
+            read(head_of(1) + json.dumps(stored).encode())
+
+
+def test_json_tells_classes_apart_that_write_other_keys(place: str) -> None:
+    login = model("Login", id=int, kind=(Literal["login"], "login"), password=EXCLUDED)
+    user = model("User", id=int, kind=(Literal["user"], "user"))
+    cached = model("Cached", id=int, name=str, a=EXCLUDED, b=EXCLUDED, c=EXCLUDED)
+    counted = model("Counted", id=int, count=(int, 0))
+    for one, other in [
+        (login(id=1), user(id=1)),
+        (cached(id=1, name="a"), counted(id=1)),
+        (Login(id=1), counted(id=1)),
+        (Noted(id=1), counted(id=1)),
+        (Doubled(id=1), counted(id=1)),
+        (Sparse(id=1, note="a"), User(id=1)),
+    ]:
+        for kind in (type(one) | type(other), type(other) | type(one)):
+            whole, put = placed(place, kind)
+            assert [through(whole, put(value), whole, "json") for value in (one, other)] == [put(one), put(other)]
+
+
+def test_a_tag_counts_before_the_keys_for_a_reader_that_lacks_the_class() -> None:
+    login = model("Login", id=int, kind=(Literal["login"], "login"), password=EXCLUDED)
+    user = model("User", id=int, kind=(Literal["user"], "user"))
+    with pytest.raises(ValueError, match="written as Login, but the consumer has User"):
+        through(login | user, login(id=1), User, "json")
+
+
+Ordered, Named = model("Ordered", "allow", order=int), model("Named", "allow", user=str)
+Both = model("Both", "allow", order=int, user=str)
+
+
+def test_json_tells_classes_with_extra_fields_apart(place: str) -> None:
+    for kind in (Ordered | Named | Both | User, User | Both | Named | Ordered):
+        whole, put = placed(place, kind)
+        for value in (Ordered(order=1), Named(user="a", more=[1]), Both(order=1, user="a", id=2), User(id=1)):
+            assert through(whole, put(value), whole, "json") == put(value)
+    with pytest.raises(TypeError, match="JSON cannot tell Ordered from Other"):
+        Schema(placed(place, Ordered | model("Other", "allow", order=int))[0], format="json")
+
+
+def test_json_refuses_an_object_that_has_the_keys_of_another_class(place: str) -> None:
+    outer, other = model("Outer", part=Ordered), model("Other", part=Named)
+    for kind, value, name in [
+        (Ordered | Named, Named(user="a", order=1), "Ordered"),
+        (Ordered | Both, Ordered(order=1, user="a"), "Both"),
+        (outer | other, other(part=Named(user="a", order=1)), "Outer"),
+        (Sparse | User, Sparse(id=1), "User"),
+        (Doubled | model("Wide", id=int, twice=(int, 0), more=(int, 0)), Doubled(id=1), "Wide"),
+    ]:
+        whole, put = placed(place, kind)
+        with pytest.raises(EncodingError, match=f"could be read as {name}"):
+            Schema(whole, format="json").codec("json").encode(put(value))
