@@ -41,6 +41,7 @@ AT_ONCE = 4
 """More programs overload the nodes of a busy machine, so that their calls time out."""
 CHANGED_DEFAULTS = {
     "penstock consume --isolation": "'read_committed'",
+    "penstock produce --encode": "None",
     "penstock.client.Admin.list_offsets(isolation)": "None",
     "penstock.client.Consumer.__init__(isolation)": "'read_committed'",
     "penstock.client.blocking.Admin.list_offsets(isolation)": "None",
