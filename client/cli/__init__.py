@@ -29,7 +29,7 @@ from typer.core import TyperCommand, TyperGroup
 from penstock.client.backup.errors import BackupError
 from penstock.client.certificates.errors import CertificateError
 from penstock.client.cli import nouns
-from penstock.client.cli.common.terminal import accept_all_characters, guard_terminal
+from penstock.client.cli.common.terminal import accept_all_characters, buffer_output, guard_terminal
 from penstock.client.cli.completion import VARIABLE, enable
 from penstock.client.cli.options import root
 from penstock.client.mirror.errors import MirrorError
@@ -129,6 +129,7 @@ def _wants_json(arguments: Sequence[str]) -> bool:
 def main() -> None:
     """Entry point."""
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # gRPC's own log is not for users; read with the first channel
+    buffer_output()
     accept_all_characters()
     guard_terminal()
     if VARIABLE in os.environ:

@@ -54,6 +54,14 @@ def _guarded(stream: TextIO) -> TextIO:
     return io.TextIOWrapper(buffer, stream.encoding, stream.errors, write_through=True)
 
 
+def buffer_output() -> None:
+    """Give standard output a buffer if it has none, as with PYTHONUNBUFFERED: a raw file may write only a part."""
+    stream = sys.stdout
+    if isinstance(stream, io.TextIOWrapper) and isinstance(stream.buffer, io.RawIOBase):
+        file = io.BufferedWriter(io.FileIO(stream.fileno(), "w", closefd=False))
+        sys.stdout = io.TextIOWrapper(file, stream.encoding, stream.errors, line_buffering=True)
+
+
 def accept_all_characters() -> None:
     """Escape what the encoding of a terminal or pipe lacks. By default Python fails there."""
     for stream in (sys.stdout, sys.stderr):
