@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from enum import StrEnum
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Annotated, Any, NamedTuple, cast
 
 import typer
@@ -332,7 +334,8 @@ def seek(  # noqa: PLR0913  the options of the command
     """Move the committed offsets of a group. Stop the group's members first.
 
     A time selects the first record with that timestamp or a later one. +N and -N are relative to the committed offset,
-    and stop at the start and the end of the log. A time and `latest` stop at an open transaction.
+    and stop at the start and the end of the log. A time and `latest` stop at an open transaction. With --topic,
+    `--to latest` creates a group that does not exist.
 
     \b
     Examples:
@@ -348,9 +351,17 @@ def seek(  # noqa: PLR0913  the options of the command
         raise typer.BadParameter("give exactly one target, for example `--to earliest`")
 
     async def move(admin: Admin, *, dry: bool) -> list[OffsetReset]:
-        return await admin.reset_offsets(
-            group_id, points[0], topics=selection.topics, partitions=selection.partitions, validate_only=dry
-        )
+        try:
+            return await admin.reset_offsets(
+                group_id, points[0], topics=selection.topics, partitions=selection.partitions, validate_only=dry
+            )
+        except UnknownGroupError:
+            if not topic or points[0] != "latest":
+                raise
+        resets = await _ends_of(admin, selection)
+        if dry:
+            say(f"penstock: {group_id} is a new group")
+        return resets if dry else await commit_resets(resets, partial(admin.alter_offsets, group_id))
 
     async def once(admin: Admin) -> int:
         planned = await move(admin, dry=True)
@@ -364,6 +375,19 @@ def seek(  # noqa: PLR0913  the options of the command
         return _show(settings, group_id, await move(admin, dry=False), "moved")
 
     return ask(settings, once)
+
+
+async def _ends_of(admin: Admin, scope: OffsetResetScope) -> list[OffsetReset]:
+    """Return the resets that move a group without offsets to "latest"."""
+    chosen: dict[str, list[int] | None] = {
+        topic: [one.partition for one in some] for topic, some in groupby(sorted(scope.partitions or ()), itemgetter(0))
+    }
+    resets = []
+    for topic, partitions in sorted((chosen | dict.fromkeys(scope.topics or ())).items()):
+        topic_id = (await admin.describe_topic(topic)).topic_id
+        ends = await admin.list_offsets(topic, partitions=partitions, isolation="read_committed")
+        resets += [OffsetReset(topic_id, topic, one.partition, None, one.offset) for one in ends]
+    return resets
 
 
 async def _forget_finished(admin: Admin, group: str, unmoved: list[OffsetReset]) -> list[OffsetReset]:
