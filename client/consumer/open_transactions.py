@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from penstock.client.consumer.base import ConsumerBase
 from penstock.client.consumer.fetched import FetchedBatch
-from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSettings
+from penstock.client.consumer.runtime import FIRST_WAIT_MS, ConsumerRuntime, ConsumerRuntimeSettings
 from penstock.client.consumer.unread import partition_names
 from penstock.client.errors import RequestTimeoutError
 from penstock.client.records import Record, Timestamp, TopicPartition
@@ -28,11 +28,8 @@ from penstock.protocol.batch import BatchHeader, header_of
 from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.reasons import Reason
 
-FIRST_WAIT_MS = 5_000
-"""How long a reader waits for open transactions before it looks at their tails."""
 BLOCKED_WAIT_MS = 15_000
-"""How long it waits in all for a blocked partition, unless the user has given a timeout."""
-LOOK_INTERVAL_MS = 100
+"""How long a reader waits in all for a blocked partition, unless the user has given a timeout."""
 MAX_RUNS = 100_000
 """The most runs of committed records that are read in one tail. Records of transactions lie between two runs."""
 _POLL_TIMEOUT_S = 0.5
@@ -59,6 +56,8 @@ class WantedRange(NamedTuple):
     """Whether the user has named an offset or a time as the end."""
     max_runs: int = 0
     """How many runs of committed records the reader can take from a tail. 0 if it cannot read past a transaction."""
+    before_end: int | None = None
+    """How many offsets before the end the range begins, if the user has named its start in that way."""
 
     def of(self, records: list[Record]) -> list[Record]:
         """Return those of the partition's records that are wanted."""
@@ -75,28 +74,55 @@ def in_time(records: list[Record], since: Timestamp | None, until: Timestamp | N
 class Tail:
     """What lies in a partition from its last stable offset on, as far as `add` was told. Pure."""
 
-    def __init__(self, stable: int, wanted: WantedRange) -> None:
+    def __init__(self, stable: int, wanted: WantedRange, log: range) -> None:
         self.stable = stable
         self.wanted = wanted
+        """With `before_end`, its start follows the last of the runs."""
         self.runs: list[range] = []
         """The offsets of committed records that the reader is to read past the transaction, in ascending order."""
-        self.is_blocked = False
+        self._log = log
+        self._before_end = None if wanted.has_named_end else wanted.before_end
+        if self._before_end is not None:
+            self._begin_at(log.start)
         self._first_producer: int | None = None
-        self._has_other_transaction = False
+        self._others_end = 0
+        """The offset after the last wanted record of another transaction than the first."""
+        self._blocking_end = 0
+        """The offset after the last record that the reader can neither take nor leave out."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the range cannot be read whole."""
+        return self._blocking_end > self.wanted.offsets.start or len(self.runs) > self.wanted.max_runs
+
+    def span(self) -> range:
+        """Return the offsets whose batches `add` needs, as far as is known by now."""
+        if self.is_blocked and (self._before_end is None or len(self.runs) > self.wanted.max_runs):
+            return range(0)
+        # The marker of another transaction may lie beyond the range.
+        return range(self.stable, self._log.stop if self._others_end else self.wanted.offsets.stop)
 
     def add(self, offsets: range, header: BatchHeader, *, is_wanted: bool) -> None:
         """Take the next batch. `is_wanted` says whether it has records of the range."""
         if not header.record_count:
-            self.is_blocked |= self._has_other_transaction
+            self._blocking_end = max(self._blocking_end, self._others_end)
         elif header.transactional:
-            if offsets.start == self.stable:
+            # At the start of a trimmed log, the open transaction may have begun in the deleted records.
+            if offsets.start == self.stable and not 0 < self._log.start >= self.stable:
                 self._first_producer = header.producer_id
-            self.is_blocked |= is_wanted and self.wanted.has_named_end
-            self._has_other_transaction |= is_wanted and header.producer_id != self._first_producer
+            if is_wanted and self.wanted.has_named_end:
+                self._blocking_end = offsets.stop
+            if is_wanted and header.producer_id != self._first_producer:
+                self._others_end = offsets.stop
         elif is_wanted:
             start = self.runs.pop().start if self.runs and self.runs[-1].stop == offsets.start else offsets.start
             self.runs.append(range(start, min(offsets.stop, self.wanted.offsets.stop)))
-            self.is_blocked |= len(self.runs) > self.wanted.max_runs
+            if self._before_end is not None:
+                self._begin_at(max(self._log.start, self.runs[-1].stop - self._before_end))
+
+    def _begin_at(self, offset: int) -> None:
+        self.wanted = self.wanted._replace(offsets=range(offset, self.wanted.offsets.stop))
+        del self.runs[: bisect_right(self.runs, offset, key=attrgetter("stop"))]
 
 
 async def await_transactions(
@@ -111,15 +137,11 @@ async def await_transactions(
         return {}
     async with _TailReader(consumer) as reader:
         began_ms, timeout_ms = reader.clock.monotonic_ms(), timeout_ms or BLOCKED_WAIT_MS
-        stable = await reader.wait(wanted, began_ms + min(FIRST_WAIT_MS, timeout_ms))
-        tails = {one: Tail(offset, wanted[one]) for one, offset in stable.items()}
-        await reader.survey(tails)
-        blocked = {one: tail.wanted for one, tail in tails.items() if tail.is_blocked}
-        still_open = await reader.wait(blocked, began_ms + timeout_ms)
-        # The transaction that has blocked a partition may have ended, while a later one stays open.
-        moved = {one: Tail(offset, wanted[one]) for one, offset in still_open.items() if offset > stable[one]}
-        await reader.survey(moved)
-    return {one: tail for one, tail in (tails | moved).items() if one not in blocked or one in still_open}
+        tails = await reader.tails(await reader.wait(wanted, began_ms + min(FIRST_WAIT_MS, timeout_ms)), wanted)
+        if blocked := {one: wanted[one] for one, tail in tails.items() if tail.is_blocked}:
+            await reader.wait(blocked, began_ms + timeout_ms)
+            tails = await reader.tails(await reader.wait({one: wanted[one] for one in tails}, 0), wanted)
+        return tails
 
 
 async def read_past(
@@ -160,27 +182,37 @@ class _TailReader:
 
     async def wait(self, wanted: Mapping[TopicPartition, WantedRange], deadline_ms: int) -> dict[TopicPartition, int]:
         """Wait until the ranges are stable. Return the last stable offsets of those that are not at the deadline."""
-        waiting: Collection[TopicPartition] = wanted
-        while True:
-            found = await self._runtime.offsets(dict.fromkeys(waiting, "latest"), "read_committed")
-            waiting = stable = {one: offset for one, offset in found.items() if offset < wanted[one].offsets.stop}
-            if not stable or self.clock.monotonic_ms() >= deadline_ms:
-                return stable
-            await self.clock.sleep_ms(LOOK_INTERVAL_MS)
+        return await self._runtime.await_stable({one: each.offsets.stop for one, each in wanted.items()}, deadline_ms)
 
-    async def survey(self, tails: Mapping[TopicPartition, Tail]) -> None:
-        """Show each tail its batches, until it is blocked."""
-        spans = {one: range(tail.stable, tail.wanted.offsets.stop) for one, tail in tails.items()}
+    async def tails(
+        self, stable: Mapping[TopicPartition, int], wanted: Mapping[TopicPartition, WantedRange]
+    ) -> dict[TopicPartition, Tail]:
+        """Survey the tails from these last stable offsets on.
+
+        If a transaction ends meanwhile, all are surveyed again: its records must be read in all partitions or in none.
+        """
+        while stable:
+            starts = await self._runtime.offsets(dict.fromkeys(stable, "earliest"))
+            ends = await self._runtime.offsets(dict.fromkeys(stable, "latest"))
+            tails = {one: Tail(offset, wanted[one], range(starts[one], ends[one])) for one, offset in stable.items()}
+            await self._survey(tails)
+            before, stable = stable, await self.wait({one: wanted[one] for one in stable}, 0)
+            if stable == before:
+                return tails
+        return {}
+
+    async def _survey(self, tails: Mapping[TopicPartition, Tail]) -> None:
+        """Show each tail the batches that it needs."""
+        spans = {one: tail.span() for one, tail in tails.items()}
         async with aclosing(self.batches(spans)) as batches:
             async for batch in batches:
                 tail = tails[partition := TopicPartition(batch.topic, batch.partition)]
                 is_wanted = bool(tail.wanted.of(batch.to_records()))
                 tail.add(range(batch.base_offset, batch.last_offset + 1), _header_of(batch), is_wanted=is_wanted)
-                if tail.is_blocked:
-                    spans[partition] = range(0)
+                spans[partition] = tail.span()
 
     async def batches(self, spans: Mapping[TopicPartition, range]) -> AsyncGenerator[FetchedBatch]:
-        """Yield the batches that have offsets of the spans. The caller may shorten a span meanwhile."""
+        """Yield the batches that have offsets of the spans. The caller may move the end of a span meanwhile."""
         runtime, timeout_ms = self._runtime, self._runtime.settings.config.request_timeout_ms
         await runtime.assign({one: span.start for one, span in spans.items()})
         progress_ms = self.clock.monotonic_ms()

@@ -30,6 +30,7 @@ from penstock.client.consumer.options import (
 from penstock.client.consumer.polling import RecordPoller
 from penstock.client.consumer.queue.options import QueueConfig
 from penstock.client.consumer.queue.reader import QueueReader
+from penstock.client.consumer.unread import partition_names
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_ends, find_places, readable_end
@@ -41,6 +42,9 @@ from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
 from penstock.v1.consumer_service_pb2 import FoundOffset
 
+FIRST_WAIT_MS = 5_000
+"""How long a reader waits for the transactions that are open when it looks up an end."""
+LOOK_INTERVAL_MS = 100
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -159,6 +163,8 @@ class ConsumerRuntime:
         self.on_seek: Callable[[TopicPartition, int], int] = lambda _, offset: offset
         """Is told of each seek before it takes effect, and returns the offset at which reading goes on."""
         self._added: NewPartitionWatcher | None = None
+        self._held_back: dict[TopicPartition, range] = {}
+        """The offsets from the last stable one to the log's end, after the last wait for them that was in vain."""
 
     async def start(self) -> None:
         """Start the tasks. A broker is needed only to read topics without a group or a queue."""
@@ -339,9 +345,47 @@ class ConsumerRuntime:
             self.fetcher.discard_finished(wanted)
             seen_notes.see_ends(partition for partition in wanted if self.cursor_of(partition) is None)
             if isolation is None and self.settings.config.isolation == "read_committed":
-                ends = await self._committed_ends(dict.fromkeys(wanted))
+                # A group does not wait: it gets in its next run what a transaction holds back.
+                ends = await (
+                    self._awaited_ends(wanted) if self.group is None else self._committed_ends(dict.fromkeys(wanted))
+                )
                 return {partition: readable_end(found) for partition, found in ends.items()}
         return await self.offsets(dict.fromkeys(wanted, end), isolation)
+
+    async def _awaited_ends(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, FoundOffset]:
+        """Find the ends after a wait for the open transactions, but only one for each. Log what they hold back."""
+        written = await self.offsets(dict.fromkeys(partitions, "latest"), "read_uncommitted")
+        found = await self._committed_ends(dict.fromkeys(written))
+        ends = {
+            one: end
+            for one, end in written.items()
+            if found[one].offset < end and found[one].offset not in self._held_back.get(one, ())
+        }
+        if not ends:
+            return found
+        stable = await self.await_stable(ends, self.session.clock.monotonic_ms() + FIRST_WAIT_MS)
+        if held_back := {one: range(offset, ends[one]) for one, offset in stable.items()}:
+            self._held_back |= held_back
+            _LOG.warning(
+                "an open transaction holds back %d offsets in %s: `end_offsets` lies before them",
+                sum(map(len, held_back.values())),
+                partition_names(held_back),
+            )
+        return await self._committed_ends(dict.fromkeys(written))
+
+    async def await_stable(self, ends: Mapping[TopicPartition, int], deadline_ms: int) -> dict[TopicPartition, int]:
+        """Wait until no transaction is open below these ends, at most until the deadline.
+
+        Return the last stable offsets of the partitions in which one is.
+        """
+        stable = dict(ends)
+        while stable:
+            found = await self.offsets(dict.fromkeys(stable, "latest"), "read_committed")
+            stable = {one: offset for one, offset in found.items() if offset < ends[one]}
+            if not stable or self.session.clock.monotonic_ms() >= deadline_ms:
+                break
+            await self.session.clock.sleep_ms(LOOK_INTERVAL_MS)
+        return stable
 
     async def lag(self, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
         """See Consumer.lag. Partitions that a group takes away meanwhile are left out."""

@@ -228,18 +228,21 @@ async def find_places(
     isolation: str,
     timeout_ms: int,
 ) -> dict[TopicPartition, PartitionOffset]:
-    """Like `list_offsets`, but also for BeforeEnd, which the client computes from the log's start and end."""
+    """Like `list_offsets`, but also for BeforeEnd, which the client computes from the log's start and end.
+
+    For "read_committed", it counts from the end of the committed records.
+    """
     deadline = session.clock.monotonic_ms() + timeout_ms
-    positions: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {
-        partition: "latest" if isinstance(at, BeforeEnd) else at for partition, at in wanted.items()
-    }
-    offsets = await list_offsets(session, positions, isolation, timeout_ms)
+    end: Lookup = pb.LatestOffset(with_records_end=True) if isolation == "read_committed" else "latest"
+    positions = {partition: end if isinstance(at, BeforeEnd) else at for partition, at in wanted.items()}
+    found: dict[TopicPartition, pb.FoundOffset] = {}
+    offsets = await list_offsets(session, positions, isolation, timeout_ms, found.__setitem__)
     distances = {partition: at.offsets for partition, at in wanted.items() if isinstance(at, BeforeEnd)}
     left_ms = max(1, deadline - session.clock.monotonic_ms())
     starts = await list_offsets(session, dict.fromkeys(distances, "earliest"), isolation, left_ms) if distances else {}
     for partition, count in distances.items():
         offsets[partition] = replace(
-            offsets[partition], offset=max(starts[partition].offset, offsets[partition].offset - count)
+            offsets[partition], offset=max(starts[partition].offset, readable_end(found[partition]) - count)
         )
     return offsets
 

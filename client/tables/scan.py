@@ -20,13 +20,13 @@ from penstock.client.clock import SystemClock, real_monotonic_s
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.consumer.open_transactions import (
-    FIRST_WAIT_MS,
     OpenTransactionError,
     Tail,
     WantedRange,
     await_transactions,
     read_past,
 )
+from penstock.client.consumer.runtime import FIRST_WAIT_MS
 from penstock.client.consumer.unread import partition_names, warn_of_deleted
 from penstock.client.errors import OffsetOutOfRangeError, RequestTimeoutError, UnknownSchemaError, UnknownTopicError
 from penstock.client.records import BeforeEnd, CommitPoint, Isolation, Record, Timestamp, TopicPartition
@@ -99,6 +99,10 @@ def _progress(partition: int, since: ParsedBound, until: ParsedBound) -> Partiti
     if isinstance(until, Timestamp):
         stop = Frontier(0, (TimeMark(MAX_OFFSET, until.ms),))
     return PartitionProgress(start, stop if stop.marks else None)
+
+
+class OvertakenError(OffsetOutOfRangeError):
+    """Compaction may have removed records of a range before they were read."""
 
 
 class _ScanConsumer(Consumer):
@@ -251,9 +255,9 @@ class TopicScan:
             warn_of_deleted(starts, self._consumer.earliest_offsets(starts))
 
     def check_compaction(self) -> None:
-        """Raise OffsetOutOfRangeError if compaction may have removed records of the range before they were read."""
+        """Raise OvertakenError if compaction may have removed records of the range before they were read."""
         if (doubts := self.ends.doubts()) and self._config.on_deleted == "error" and not self.leaves_rest:
-            raise OffsetOutOfRangeError(Reason.OFFSET_BELOW_START, f"{'; '.join(doubts)}. Read again")
+            raise OvertakenError(Reason.OFFSET_BELOW_START, f"{'; '.join(doubts)}. Read again")
         self.ends.warn(of_limits=self._config.latest)
 
     def _find_range(self, since: ParsedBound, until: ParsedBound, *, waits: bool) -> None:
@@ -296,6 +300,7 @@ class TopicScan:
         consumer, since = self._consumer, self._since
         firsts = consumer.offsets_at(ends, since, "earliest", "read_uncommitted")
         since_time, until_time = (one if isinstance(one, Timestamp) else None for one in (since, until))
+        before_end = since.offsets if isinstance(since, BeforeEnd) else None
         wanted = {}
         for one, end in ends.items():
             is_named = self._has_named_end(one)
@@ -303,7 +308,7 @@ class TopicScan:
             must_stop = isinstance(since, dict | CommitPoint) and not is_named
             max_runs = 0 if must_stop or self.leaves_rest or _with_marks(until) else MAX_RUNS
             wanted[one] = WantedRange(
-                range(firsts[one.partition].offset, end), since_time, until_time, is_named, max_runs
+                range(firsts[one.partition].offset, end), since_time, until_time, is_named, max_runs, before_end
             )
         timeout_ms = FIRST_WAIT_MS if self.leaves_rest else self._config.request_timeout_ms
         self._tails = consumer.await_transactions(wanted, timeout_ms)
@@ -313,7 +318,9 @@ class TopicScan:
             _LOG.warning("an open transaction leaves records of %s to the next read", partition_names(blocked))
         self.starts = consumer.offsets_at(self._partitions(), since, "earliest")
         if isinstance(since, BeforeEnd):  # it counts from the end up to which a partition is read
-            self.starts |= {one.partition: firsts[one.partition] for one, tail in self._tails.items() if tail.runs}
+            self.starts |= {
+                one.partition: CommitPoint(tail.wanted.offsets.start) for one, tail in self._tails.items() if tail.runs
+            }
 
     def _resolved(self, offsets: Offsets) -> Offsets:
         for number, point in offsets.items():

@@ -281,8 +281,12 @@ async def _await_transactions(
     firsts, is_named = await _find(admin, job, job.start, "read_uncommitted"), job.until not in {None, "latest"}
     # Who gives an offset may take the next one from the output, and would then skip the transaction.
     max_runs = 0 if isinstance(job.start, int) and not is_named else MAX_RUNS
-    wanted = {one: WantedRange(range(firsts[one], end), *job.times, is_named, max_runs) for one, end in ends.items()}
-    wanted = {one: each for one, each in wanted.items() if each.offsets}
+    before_end = job.start.offsets if isinstance(job.start, BeforeEnd) else None
+    wanted = {
+        one: WantedRange(range(firsts[one], end), *job.times, is_named, max_runs, before_end)
+        for one, end in ends.items()
+        if firsts[one] < end
+    }
     return await await_transactions(Consumer(job.servers, **job.options), wanted, job.transaction_wait_ms)
 
 

@@ -16,6 +16,7 @@ from penstock.client.errors import InvalidRequestError
 from penstock.client.schemas.codec import MissingLibraryError
 from penstock.client.tables.options import TableOptions
 from penstock.client.tables.reading import TablePiece, read_pieces, with_source
+from penstock.client.tables.scan import OvertakenError
 
 
 def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions, max_records: int | None) -> int:
@@ -43,7 +44,7 @@ def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions
     except KeyboardInterrupt:
         say(f"penstock: stopped: {path} was not written")
         return EXIT_INTERRUPTED
-    except OpenTransactionError as error:
+    except (OpenTransactionError, OvertakenError) as error:
         report(error, as_json=settings.is_json)
         say(f"penstock: {path} was not written")
         return EXIT_UNHEALTHY

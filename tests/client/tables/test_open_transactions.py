@@ -2,7 +2,7 @@
 
 import json
 import threading
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pyarrow.parquet as pq
 import pytest
@@ -230,3 +230,64 @@ def test_a_transaction_that_ends_is_waited_for_and_not_split(topic, monkeypatch,
         is_read.set()
         writer.join()
     assert read == (0, [1, 2, 3])
+
+
+def test_the_last_records_are_counted_from_the_last_committed_one(topic):
+    def last(count):
+        code, printed = topic.consume(f"--exit-at-end --offset -{count}")
+        assert (code, topic.table(since=f"-{count}")) == (0, printed)
+        return printed
+
+    with topic.transaction(1) as add:
+        add(2)
+    assert last(1) == [2]
+    with topic.transaction(50) as add:
+        assert last(1) == [2]
+        topic.send(3, 4)
+        add(51)
+        assert (last(1), last(2), last(5)) == ([4], [3, 4], [2, 3, 4])
+        with topic.transaction(5, name="b"):
+            pass
+        assert topic.consume("--exit-at-end --offset -1")[0] == 10
+        topic.send(6)
+        assert last(1) == [6]
+
+
+def test_a_trim_does_not_make_a_committed_transaction_look_open(topic):
+    with topic.transaction(50), Admin(topic.at) as admin:
+        with topic.transaction(1, name="b"):
+            pass
+        admin.trim_topic(topic.name, 1)
+        assert topic.consume("--exit-at-end") == (10, [])
+
+
+def test_a_transaction_that_commits_during_a_wait_is_not_read_in_part(topic, penstock_broker, monkeypatch):
+    name, wait, waits = penstock_broker.new_topic(), open_transactions._TailReader.wait, []
+    other = Topic(topic.at, name, None)
+
+    def read(*, commit_in_wait):
+        async def waiting(reader, wanted, deadline_ms):
+            if deadline_ms and (waits.append(wanted) or len(waits)) == commit_in_wait:
+                transfer.close()
+                wait_until(lambda: admin.list_offsets(name, isolation="read_committed")[0].offset > credit.offset)
+                wait_until(lambda: admin.list_offsets(topic.name, isolation="read_uncommitted")[0].offset > debit + 1)
+            return await wait(reader, wanted, deadline_ms)
+
+        waits.clear()
+        debit = transaction.send(topic.name, b'{"n": 1}').result().offset
+        with monkeypatch.context() as patch:
+            patch.setattr(open_transactions._TailReader, "wait", waiting)
+            return topic.consume(f"{name} --exit-at-end")
+
+    with Producer(topic.at, transactional_id=name) as bank, Admin(topic.at) as admin, ExitStack() as transfer:
+        transaction = transfer.enter_context(bank.transaction())
+        credit = transaction.send(name, b'{"n": 2}', partition=0).result()
+        with other.transaction(3):  # this blocks the credit's partition, but not the debit's
+            pass
+        code, printed = read(commit_in_wait=2)
+        assert (code, sorted(printed)) == (0, [1, 2, 3])
+
+        with topic.transaction(50):  # the debit lies behind this one, and its marker beyond the range
+            transaction = transfer.enter_context(bank.transaction())
+            credit = transaction.send(name, b'{"n": 2}', partition=0).result()
+            assert read(commit_in_wait=1)[0] == 10

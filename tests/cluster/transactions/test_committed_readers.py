@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from penstock.client import Admin, Consumer, NewRecord, Producer, Timestamp, TopicPartition, blocking
+from penstock.client.consumer import runtime
 from penstock.client.local.cluster import DevCluster
 from penstock.v1 import consumer_service_pb2 as pb
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
@@ -98,7 +99,9 @@ async def read_to_the_end(consumer: Consumer) -> list[bytes]:
 
 
 @pytest.mark.first
-async def test_consumers_get_committed_records_and_admin_has_their_ends(held: Ledger) -> None:
+async def test_consumers_get_committed_records_and_admin_has_their_ends(held: Ledger, monkeypatch) -> None:
+    monkeypatch.setattr(runtime, "FIRST_WAIT_MS", 1)
+
     def read_blocking() -> tuple[int, int, list[bytes]]:
         with blocking.Admin(held.boot) as admin, blocking.Consumer(held.boot, topics=[held.name]) as consumer:
             lag, records = consumer.lag()[held.partition], iter(consumer)
@@ -115,6 +118,35 @@ async def test_consumers_get_committed_records_and_admin_has_their_ends(held: Le
             assert await read_to_the_end(other) == [b"first", b"aborted", b"a", b"b", b"aborted", b"open", b"behind"]
         await held.settle()
         assert await read_to_the_end(consumer) == await read_to_the_end(follower) == [b"open", b"behind"]
+
+
+async def test_the_end_waits_once_for_an_open_transaction_and_says_what_stays_held_back(
+    held: Ledger, monkeypatch, caplog
+) -> None:
+    async with held.consumer() as impatient, held.consumer() as patient, held.consumer(group=held.name) as member:
+        monkeypatch.setattr(runtime, "FIRST_WAIT_MS", 1)
+        assert await read_to_the_end(impatient) == [b"first", b"a", b"b"]
+        assert f"an open transaction holds back 2 offsets in {held.name}-0" in caplog.text
+        caplog.clear()
+        monkeypatch.setattr(runtime, "FIRST_WAIT_MS", 600_000)
+        for consumer in (impatient, member):
+            assert await asyncio.wait_for(consumer.end_offsets([held.partition]), 60) == {held.partition: RECORDS_END}
+        values, _ = await asyncio.gather(read_to_the_end(patient), held.settle())
+        assert values == [b"first", b"a", b"b", b"open", b"behind"]
+        assert "holds back" not in caplog.text
+
+
+async def test_a_new_group_is_moved_to_the_end_of_the_topics_that_are_named(held: Ledger, capsys) -> None:
+    penstock = Commands(capsys, held.boot)
+
+    async def seek(line: str, code: int = 0) -> str:
+        return (await asyncio.to_thread(penstock.run, "group", "seek", held.name, *line.split(), code=code)).output
+
+    assert "could move in 1 partition" in await seek(f"--topic {held.name}:0 --to latest --dry-run")
+    for line in ("--to latest --yes", f"--topic {held.name} --to earliest --yes"):
+        assert "UNKNOWN_GROUP" in await seek(line, code=1)
+    assert "is a new group" in await seek(f"--topic {held.name} --to latest --yes")
+    assert (await held.admin.group_offsets(held.name))[held.partition].offset == STABLE
 
 
 async def test_the_lag_counts_the_records_that_will_come(held: Ledger) -> None:

@@ -2,11 +2,13 @@
 
 import signal
 import subprocess
+import sys
 
 import pytest
 
 from penstock.client.blocking import Admin, Producer
 from penstock.client.cli.records import consume
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from tests.commands import Commands, command_line
 
 pytestmark = pytest.mark.long
@@ -72,3 +74,38 @@ def test_a_group_fails_if_its_topic_is_deleted(penstock_broker, penstock_topic, 
     shell = Commands(capfd, penstock_broker.bootstrap)
     done = shell.run("consume", penstock_topic, "--group", penstock_topic, "--exit-at-end", code=1)
     assert "was deleted while it was read" in done.err
+
+
+@pytest.mark.parametrize("line", ["--group {} --from-beginning", "--queue {}"])
+def test_an_unbuffered_output_that_takes_only_a_part_fails(penstock_broker, topic, penstock_topic, tmp_path, line):
+    program = (
+        "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (150, 150)); "
+        "runpy.run_module('penstock.client.cli', run_name='__main__')"
+    )
+    words = [
+        "consume",
+        topic,
+        "--max-records",
+        "2",
+        *line.format(penstock_topic).split(),
+        "-b",
+        penstock_broker.bootstrap,
+    ]
+    with (tmp_path / "out").open("wb") as out:
+        done = subprocess.run(
+            [sys.executable, "-uBc", program, *words], stdout=out, stderr=subprocess.PIPE, timeout=120, check=False
+        )
+    assert (done.returncode, done.stderr) == (1, b"penstock: the output cannot be written: File too large\n")
+    if "--group" in words:
+        with Admin(penstock_broker.bootstrap) as admin:
+            assert all(one.offset < 2 for one in admin.group_offsets(penstock_topic).values())
+
+
+def test_a_file_is_not_written_if_compaction_has_passed_the_reader(
+    penstock_broker, penstock_topic, capfd, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(EndOffsetTracker, "doubts", lambda *_, **__: ["keys may be missing"])
+    shell = Commands(capfd, penstock_broker.bootstrap)
+    done = shell.run("consume", penstock_topic, "--output", tmp_path / "t.parquet", code=10)
+    assert "keys may be missing" in done.err
+    assert not list(tmp_path.iterdir())
