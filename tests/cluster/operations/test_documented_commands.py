@@ -126,6 +126,8 @@ def test_the_commands_of_the_manual_that_stop_or_move_something_work(
 
 def check(line: str, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     typed, _, file = re.sub(r" /(backups|tmp)\b", rf" {folder}/\1", line).partition(" > ")
+    if "encode" not in typed:  # on the pages that send plain records, that topic has no schema
+        typed = typed.replace("penstock produce orders ", "penstock produce mails ")
     code, out, err = run_command(capsys, *shlex.split(typed)[1:], code=None)
     if file:
         (folder / file).write_text(out)

@@ -82,7 +82,8 @@ class WorkingClient(ClientProcess):
 
     async def _write_until_full(self):
         """Leave batches before the markers that only some replicas have."""
-        async with self._own(Producer(self.site.bootstrap, delivery_timeout_ms=300, linger_ms=0)) as producer:
+        made = Producer(self.site.bootstrap, delivery_timeout_ms=300, linger_ms=0, on_batch=lambda _: None)
+        async with self._own(made) as producer:  # its last batches are meant to fail
             while not self.may_work:
                 for partition in range(len(NODES)) if self.may_write else ():
                     await producer.send(TOPIC, FILLER, partition=partition)
