@@ -17,12 +17,13 @@ class Tenant(Program):
     written = OWN_TOPICS
 
     async def work(self):
+        kept = []  # the records for the stopped node may time out
         async with self.client(Admin) as admin, self.client(Producer) as producer:
             for topic, node_id in self.nodes.items():
                 await admin.create_topic(topic, config=CONFIG, assignments=[[node_id]])
             while await self.pause(0.2):
                 for topic in self.written:
-                    await producer.send(topic, self._unique().encode())
+                    kept.append(await producer.send(topic, self._unique().encode()))
             await producer.flush()
             for topic in self.nodes:
                 await admin.delete_topic(topic)
