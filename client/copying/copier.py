@@ -7,7 +7,7 @@ consumers, no record is lost or duplicated. Only records that are deleted before
 import asyncio
 import logging
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from penstock.client.admin import Admin
@@ -102,11 +102,6 @@ class TopicCopier:
     def is_complete(self) -> bool:
         """Whether the target has all that was written to the source before the run."""
         return self.is_done and not self.gaps.count and not self.doubts
-
-    async def behind_tombstones(self, partitions: Collection[TopicPartition]) -> list[TopicPartition]:
-        """Return those partitions in which compaction has removed tombstones beyond where the copy goes on."""
-        progress = await self._tracker.progress(partitions)
-        return [one for one, now in progress.items() if now.tombstones_below > self._offsets.get(one.partition, 0)]
 
     async def run(self, *, follows: bool, patience_s: float = math.inf) -> None:
         """Copy the ranges in `parts`. With `follows`, go on with newer records until stopped.

@@ -8,7 +8,13 @@ from collections.abc import Mapping
 
 from penstock.client.records import CommitPoint
 
+GROUP_PREFIX = "copy."
 _LOST = "lost="
+
+
+def is_copy(group: str) -> bool:
+    """Return whether this group has the progress of a copy."""
+    return group.startswith(GROUP_PREFIX)
 
 
 def lost_in(metadata: str) -> int:

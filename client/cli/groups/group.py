@@ -49,7 +49,7 @@ from penstock.client.cli.groups.group_text import (
 )
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.consumer.finished import is_note
-from penstock.client.copying.gaps import lost_in
+from penstock.client.copying.gaps import is_copy
 
 ASKED_AT_ONCE = 8
 """How many groups are described in parallel."""
@@ -393,14 +393,12 @@ async def _ends_of(admin: Admin, scope: OffsetResetScope) -> list[OffsetReset]:
 async def _forget_finished(admin: Admin, group: str, unmoved: list[OffsetReset]) -> list[OffsetReset]:
     """Commit again those offsets that list finished records after them, so that the group gets these records too.
 
-    The group of a `topic copy` forgets its gaps in the same way.
+    The group of a `topic copy` forgets its gaps and its pause in the same way.
     """
     resets = {TopicPartition(one.topic, one.partition): one for one in unmoved}
     wanted = [partition for partition, one in resets.items() if one.error is None]
     committed = await admin.group_offsets(group, wanted) if wanted else {}
-    if noted := [
-        resets[partition] for partition, one in committed.items() if is_note(one.metadata) or lost_in(one.metadata)
-    ]:
+    if noted := [resets[partition] for partition, one in committed.items() if is_note(one.metadata) or is_copy(group)]:
         for one in await commit_resets(noted, partial(admin.alter_offsets, group)):
             resets[TopicPartition(one.topic, one.partition)] = one
     return list(resets.values())

@@ -24,9 +24,10 @@ from penstock.client.cli.common.arguments import COMPRESSIONS, confirm
 from penstock.client.cli.common.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.unread import partition_names
 from penstock.client.copying.copier import TopicCopier, find_target
-from penstock.client.copying.gaps import CopyGaps, lost_in
+from penstock.client.copying.gaps import GROUP_PREFIX, CopyGaps, lost_in
 from penstock.client.producer.options import CompressionName
 from penstock.protocol.printable import command_line
 
@@ -45,7 +46,7 @@ class TopicCopyEndpoints:
     def name(self) -> str:
         """The copy's group id and transactional id. It differs for other topics with the same names."""
         ids = blake2b(self.source.topic_id + self.target.topic_id, digest_size=6).hexdigest()
-        return f"copy.{self.source.name[:_SHOWN_NAME]}.{self.target.name[:_SHOWN_NAME]}.{ids}"
+        return f"{GROUP_PREFIX}{self.source.name[:_SHOWN_NAME]}.{self.target.name[:_SHOWN_NAME]}.{ids}"
 
 
 def copy(
@@ -137,14 +138,13 @@ async def _copy(
     async with producer:  # opened first, because that ends an open transaction of an earlier run
         committed = await _committed(admin, endpoints)
         gaps = await (_gaps if committed else _begin)(admin, endpoints)
+        if stale := await _behind_tombstones(settings, endpoints.source, committed):
+            _show(settings, endpoints, 0, gaps.count, is_complete=False)
+            say(f"penstock: {_may_lack_tombstones(endpoints, stale)}")
+            return EXIT_UNHEALTHY
         parts = await _parts(admin, endpoints)
         async with consumer:
             copier = TopicCopier(consumer, producer, endpoints.source.name, endpoints.target.name, parts, gaps)
-            if stale := await copier.behind_tombstones(_long_paused(endpoints.source, committed)):
-                _show(settings, endpoints, 0, gaps.count, is_complete=False)
-                lack = f"compaction has removed tombstones in {partition_names(stale)} since the last run"
-                say(f"penstock: {lack}, so deleted keys would stay. Delete {endpoints.target.name}, and copy again")
-                return EXIT_UNHEALTHY
             _on_signals(copier.stop)
             with ProgressBar(lambda: (copier.passed, f"{copier.copied:,} copied"), _length(parts)):
                 await copier.run(follows=follow, patience_s=settings.timeout_s)
@@ -157,14 +157,33 @@ async def _copy(
     return EXIT_UNHEALTHY if lacks else EXIT_OK
 
 
-def _long_paused(source: TopicDescription, committed: Mapping[int, CommittedOffset]) -> list[TopicPartition]:
-    """Return the partitions whose copy has stood still for so long that a later tombstone may have expired.
+async def _behind_tombstones(
+    settings: Settings, source: TopicDescription, committed: Mapping[int, CommittedOffset]
+) -> list[TopicPartition]:
+    """Return the partitions in which a tombstone may have expired while the copy stood still before it.
 
     Half of the retention is a margin, as in EndOffsetTracker.
     """
     since_ms = time.time() * 1000 - source.config.delete_retention_ms / 2
-    paused = (at for at, one in committed.items() if one.offset > 0 and one.commit_time_ms <= since_ms)
-    return [TopicPartition(source.name, at) for at in paused]
+    paused = {
+        TopicPartition(source.name, at): one.offset
+        for at, one in committed.items()
+        if one.offset > 0 and one.commit_time_ms <= since_ms
+    }
+    if not paused:
+        return []
+    timeout_ms = int(settings.timeout_s * 1000)
+    async with Consumer(settings.servers(), request_timeout_ms=timeout_ms, address_map=settings.addresses) as consumer:
+        progress = await EndOffsetTracker.of(consumer).progress(paused)
+    return [one for one, now in progress.items() if now.tombstones_below > paused[one]]
+
+
+def _may_lack_tombstones(endpoints: TopicCopyEndpoints, partitions: list[TopicPartition]) -> str:
+    """A leader does not say whether what has expired were tombstones, or markers of transactions."""
+    accept = command_line("penstock group seek", endpoints.name, options="--to +0")
+    cause = f"compaction may have removed tombstones in {partition_names(partitions)} since the last run"
+    advice = f"Delete {endpoints.target.name}, and copy again. If no key was deleted, go on after `{accept}`"
+    return f"{cause}, so deleted keys would stay. {advice}"
 
 
 def _lacks(endpoints: TopicCopyEndpoints, copier: TopicCopier) -> Iterator[str]:

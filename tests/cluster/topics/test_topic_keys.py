@@ -315,8 +315,14 @@ def test_a_copy_does_not_go_on_behind_a_tombstone_that_has_expired(penstock: Com
         penstock.run("topic", "copy", "secrets", "kept")
         producer.send_and_wait("secrets", None, key=b"ada")
         wait_until(has_expired, every_s=0.2)
-    for _ in range(2):
-        assert "deleted keys would stay" in penstock.run("topic", "copy", "secrets", "kept", code=10).err
+        for _ in range(2):
+            said = penstock.run("topic", "copy", "secrets", "kept", code=10).err
+            assert "deleted keys would stay" in said
+        group = re.findall("`penstock group seek (.*?) ", said)[0]
+        (before,) = admin.group_offsets(group).values()
+        penstock.run(*shlex.split(re.findall("`penstock (.*?)`", said)[0]))
+        (after,) = admin.group_offsets(group).values()
+        assert (after.offset, after.commit_time_ms > before.commit_time_ms) == (before.offset, True)
 
 
 def test_a_copy_that_a_trim_has_passed_stays_incomplete_until_that_is_accepted(penstock: Commands, boot: str) -> None:
