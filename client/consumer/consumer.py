@@ -241,8 +241,8 @@ class Consumer(ConsumerBase[V, K]):
         """Ask the leaders for the offset after the last record that this consumer can read now.
 
         Read until `position` is there or beyond: it also passes the markers of transactions. An open transaction and
-        all that follows it lie beyond this end. Without a group, the call first waits up to 5 s for the transactions
-        that are open, once for each, and logs a warning if one stays open.
+        all that follows it lie beyond this end. Without a group, the call first waits for the transactions that
+        are open, until 5 s after this consumer's first such wait, and logs a warning if one stays open.
 
         With `isolation`, ask how far such readers get: "read_committed" gives the last stable offset, and
         "read_uncommitted" the end of the log. To restore state from a topic, read until `position` is at the end of the

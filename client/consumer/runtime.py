@@ -163,8 +163,10 @@ class ConsumerRuntime:
         self.on_seek: Callable[[TopicPartition, int], int] = lambda _, offset: offset
         """Is told of each seek before it takes effect, and returns the offset at which reading goes on."""
         self._added: NewPartitionWatcher | None = None
-        self._held_back: dict[TopicPartition, range] = {}
-        """The offsets from the last stable one to the log's end, after the last wait for them that was in vain."""
+        self._ends_deadline_ms: int | None = None
+        """Until when `end_offsets` waits for transactions. A loop that asks after each poll must not wait each time."""
+        self._held_back: set[TopicPartition] = set()
+        """The partitions for which it has waited in vain."""
 
     async def start(self) -> None:
         """Start the tasks. A broker is needed only to read topics without a group or a queue."""
@@ -353,19 +355,17 @@ class ConsumerRuntime:
         return await self.offsets(dict.fromkeys(wanted, end), isolation)
 
     async def _awaited_ends(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, FoundOffset]:
-        """Find the ends after a wait for the open transactions, but only one for each. Log what they hold back."""
+        """Find the ends after a wait for the open transactions. Log what they hold back, once for each partition."""
         written = await self.offsets(dict.fromkeys(partitions, "latest"), "read_uncommitted")
         found = await self._committed_ends(dict.fromkeys(written))
-        ends = {
-            one: end
-            for one, end in written.items()
-            if found[one].offset < end and found[one].offset not in self._held_back.get(one, ())
-        }
+        ends = {one: end for one, end in written.items() if found[one].offset < end and one not in self._held_back}
         if not ends:
             return found
-        stable = await self.await_stable(ends, self.session.clock.monotonic_ms() + FIRST_WAIT_MS)
+        if self._ends_deadline_ms is None:
+            self._ends_deadline_ms = self.session.clock.monotonic_ms() + FIRST_WAIT_MS
+        stable = await self.await_stable(ends, self._ends_deadline_ms)
         if held_back := {one: range(offset, ends[one]) for one, offset in stable.items()}:
-            self._held_back |= held_back
+            self._held_back.update(held_back)
             _LOG.warning(
                 "an open transaction holds back %d offsets in %s: `end_offsets` lies before them",
                 sum(map(len, held_back.values())),
