@@ -25,8 +25,8 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import FrameType
@@ -78,6 +78,8 @@ class ProducerExitHooks:
 _raise_signal = signal.raise_signal
 _open: dict[ProducerExitHooks, None] = {}
 _given_up = [0]
+_blocked: list[asyncio.AbstractEventLoop | None] = []
+"""See `blocking_own_loop`."""
 _last_tasks: list[LoopShutdownTask] = []
 """They keep uvicorn's loop running until its signal has ended the process."""
 _watched: set[str] = set()
@@ -112,9 +114,19 @@ def times_given_up() -> int:
     return _given_up[0]
 
 
+@contextmanager
+def blocking_own_loop() -> Iterator[None]:
+    """Mark a blocking call. If a coroutine makes it, the producers of its loop can deliver only afterwards."""
+    _blocked.append(loop := asyncio._get_running_loop())  # noqa: SLF001 - asyncio exports it; None is no error here
+    try:
+        yield
+    finally:
+        _blocked.remove(loop)
+
+
 async def wait_for_producers(timeout_s: float) -> bool:
     """Have the producers of this process send what they have taken. Return whether all has a result in time."""
-    busy = [one for one in list(_open) if one.loop.is_running() and one.is_busy()]
+    busy = [one for one in list(_open) if one.loop.is_running() and one.loop not in _blocked and one.is_busy()]
     calls = [(one, _submit(one, one.deliver())) for one in busy]
     waits = [asyncio.wrap_future(call) for one, call in calls if call is not one.closed]
     try:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar, cast
 
+from penstock.client import exits
 from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.producer import Producer
 from penstock.client.clock import real_monotonic_s
@@ -271,7 +272,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
                 self._tell_closing()
             finally:
                 try:
-                    self._run(self._close(leave=leave, told=True))
+                    with exits.blocking_own_loop():
+                        self._run(self._close(leave=leave, told=True))
                 finally:
                     self._stop()
                     self._lookahead.clear()
@@ -466,8 +468,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         """Ask the leaders for the offset after the last record that this consumer can read now.
 
         Read until `position` is there or beyond: it also passes the markers of transactions. An open transaction and
-        all that follows it lie beyond this end. Without a group, the call first waits up to 5 s for the transactions
-        that are open, once for each, and logs a warning if one stays open.
+        all that follows it lie beyond this end. Without a group, the call first waits for the transactions that
+        are open, until 5 s after this consumer's first such wait, and logs a warning if one stays open.
 
         With `isolation`, ask how far such readers get: "read_committed" gives the last stable offset, and
         "read_uncommitted" the end of the log. To restore state from a topic, read until `position` is at the end of the

@@ -54,7 +54,7 @@ from penstock.v1 import group_service_pb2 as pb
 OUTPUTS_S = 150.0
 """How long a regular commit waits for the producers of the process. By default their records have timed out by then."""
 LAST_OUTPUTS_S = 5.0
-"""The same for the commit of a close."""
+"""The same for the commit of a close or a rebalance."""
 CLOSE_TIMEOUT_S = 10.0
 """How long closing waits for the listener and the last commit."""
 LEAVE_TIMEOUT_S = 3.0
@@ -155,19 +155,17 @@ class ConsumerGroupReader:
         finally:
             positions = self.positions
             # An automatic commit has the processed offsets. Otherwise only start positions without a commit are due.
-            is_automatic = self.rebalances.auto_commit and await self._are_outputs_delivered()
+            is_automatic = self.rebalances.auto_commit and await self.are_outputs_delivered()
             points = positions.asked_past() if is_automatic else positions.unsettled()
             log_failures(await self._commits.commit(points))  # earlier commits are settled before this one
 
-    async def _are_outputs_delivered(self) -> bool:
-        """Return whether the last commit may be made: no producer has given records up since the one before."""
+    async def are_outputs_delivered(self) -> bool:
+        """See RebalanceHandlerOwner. Records that were given up since the last regular commit count too."""
         if not self._due_points():
             return True
         if await exits.wait_for_producers(LAST_OUTPUTS_S) and exits.times_given_up() == self._times_given_up:
             return True
-        text = (
-            "group %r gets its last records again: a producer of this process has not delivered all that it has taken"
-        )
+        text = "group %r gets its last records again: a producer of this process has not delivered all of its own"
         _LOG.warning(text, self.config.group)
         return False
 

@@ -184,6 +184,9 @@ class RebalanceHandlerOwner(Protocol):
     def changed(self) -> None:
         """Note that the core has changed, or that there is a change to tell the application."""
 
+    async def are_outputs_delivered(self) -> bool:
+        """Wait a moment for the producers of the process. Return whether an automatic commit would lose nothing."""
+
 
 class UncommittedRevocation(NamedTuple):
     """A partition that was given up or lost while records that were handed out were not committed."""
@@ -520,6 +523,8 @@ class RebalanceHandler:
     async def _settle(self, holds: tuple[OwnedPartition, ...], auto_commit: bool) -> None:
         """Commit, then release."""
         positions, core = self._dependencies.positions, self._dependencies.core
+        if auto_commit and positions.asked_past(hold.partition for hold in holds):
+            auto_commit = await self._owner.are_outputs_delivered()
         partitions = [hold.partition for hold in holds if core.holds.has(hold)]
         points = positions.asked_past(partitions) if auto_commit else positions.unsettled(partitions)
         log_failures(await self._dependencies.commits.commit(points))  # earlier commits are settled before this one

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from penstock.client import Admin, Consumer, Producer, exits
+from penstock.client import Admin, Consumer, Producer, blocking, exits
 from penstock.client.consumer.group import reader
 from penstock.client.producer import lifecycle
 from tests.client.reference_server import reference_cluster
@@ -105,3 +105,30 @@ async def test_after_an_exception_an_order_is_committed_if_its_invoice_is_stored
     with pytest.raises(KeyError):
         await program()
     assert await committed(admin, billing) == is_answered
+
+
+async def test_a_rebalance_commits_no_order_whose_invoice_is_pending(admin, billing, invoices, monkeypatch):
+    monkeypatch.setattr(reader, "LAST_OUTPUTS_S", 0.05)
+    await admin.create_topic(other := new_name("other"), partitions=1)
+    async with billing(auto_commit_interval_ms=600_000) as consumer, Producer(invoices.bootstrap()) as producer:
+        await bill_the_first(consumer, producer)
+        consumer.pause(*consumer.assignment())
+        await consumer.subscribe([other])
+        async with asyncio.timeout(60):
+            while [one.topic for one in consumer.assignment()] != [other]:
+                await consumer.poll(timeout=0.05)
+        assert await committed(admin, billing) == 0
+        invoices.answer_gate.set()
+
+
+async def test_a_blocking_consumer_in_a_coroutine_commits_although_that_loops_producer_cannot_run(
+    admin, billing, calm_cluster, monkeypatch
+):
+    """Otherwise each run of such a job would get the same records."""
+    monkeypatch.setattr(reader, "LAST_OUTPUTS_S", 0.05)
+    async with Producer(calm_cluster.bootstrap) as producer:
+        with blocking.Consumer(*billing.args, **billing.keywords, auto_commit_interval_ms=600_000) as consumer:
+            orders = iter(consumer)
+            producer.send_nowait(next(orders).topic, b"the invoice")
+            next(orders)
+    assert await committed(admin, billing) == 1

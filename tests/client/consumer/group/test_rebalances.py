@@ -87,6 +87,9 @@ class Bench:
         self.core.open(0)
         self.core.received(joined(), 0)
 
+    async def are_outputs_delivered(self) -> bool:
+        return True
+
     def changed(self) -> None:
         for change in self.core.take_changes():
             self.rebalances.apply(change)
