@@ -105,7 +105,7 @@ async def test_a_consumer_processes_and_its_producer_writes_dead_letters(cluster
         assert await consumer.lag() == {ORDERS: 1}
         await consumer.process(fail, on_failure=DeadLetter("dead", producer=producer))
     assert values(cluster, "dead") == [b"1"]
-    assert {"end_offsets", "poll"} <= set(consumer.calls)
+    assert {"lag", "poll"} <= set(consumer.calls)
 
 
 def test_a_blocking_consumer_tells_its_lag(served: ServedCluster, release: str) -> None:
@@ -113,4 +113,4 @@ def test_a_blocking_consumer_tells_its_lag(served: ServedCluster, release: str) 
     with subclass(blocking, "Consumer", release)(served.cluster.bootstrap()) as consumer:
         consumer.assign([ORDERS], start="earliest")
         assert consumer.lag() == {ORDERS: 0}
-    assert "end_offsets" in consumer.calls
+    assert "lag" in consumer.calls

@@ -22,8 +22,7 @@ class Tenant(Program):
             for topic, node_id in self.nodes.items():
                 await admin.create_topic(topic, config=CONFIG, assignments=[[node_id]])
             while await self.pause(0.2):
-                for topic in self.written:
-                    kept.append(await producer.send(topic, self._unique().encode()))
+                kept += [await producer.send(topic, self._unique().encode()) for topic in self.written]
             await producer.flush()
             for topic in self.nodes:
                 await admin.delete_topic(topic)

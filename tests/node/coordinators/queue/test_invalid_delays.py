@@ -23,7 +23,8 @@ def due_ms(value, *more):
     "value",
     [
         *(b"%d" % (LATER_MS // 1000), b"%d" % (LATER_MS * 1000), b"%d" % (LATER_MS * 1_000_000), b"9" * 5000),
-        *(b"%d.5" % (LATER_MS // 1000), b"%d\n" % LATER_MS, b"1.7e12", b"2030-01-01T00:00:00Z", LATER_MS.to_bytes(8), b""),
+        b"%d.5" % (LATER_MS // 1000),
+        *(b"%d\n" % LATER_MS, b"1.7e12", b"2030-01-01T00:00:00Z", LATER_MS.to_bytes(8), b""),
     ],
     ids=lambda value: repr(value[:24]),
 )
