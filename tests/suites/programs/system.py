@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.peers.kafka.brokers import Brokers
@@ -176,7 +176,7 @@ class System:
 
     def output(self) -> list[str]:
         """Return the committed values of the output, once it has no open transaction."""
-        wait_until(lambda: self._ends("read_committed") == self._ends("read_uncommitted"), what="transactions end")
+        wait_until(self._has_no_open_transaction, what="transactions end")
         return [_text(message.value()) or "" for message in self._messages(contents.OUTPUT, contents.PARTITIONS)]
 
     def committed(self, group: str) -> dict[int, int]:
@@ -184,6 +184,15 @@ class System:
         with self._consumer(**{"group.id": group}) as consumer:
             asked = [TopicPartition(contents.INPUT, partition) for partition in range(contents.PARTITIONS)]
             return {one.partition: one.offset for one in consumer.committed(asked, PATIENCE_S)}
+
+    def _has_no_open_transaction(self) -> bool:
+        """Leaders move back to the restarted node meanwhile, and confluent-kafka does not ask the new ones."""
+        try:
+            return self._ends("read_committed") == self._ends("read_uncommitted")
+        except KafkaException as error:
+            if error.args[0].code() not in {KafkaError.NOT_LEADER_FOR_PARTITION, KafkaError.LEADER_NOT_AVAILABLE}:
+                raise
+            return False
 
     def _ends(self, isolation: str) -> list[int]:
         with self._consumer(**{"isolation.level": isolation}) as consumer:
