@@ -24,6 +24,7 @@ from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher
 from penstock.node.requests.queues import leader_reads
 from penstock.node.requests.queues.changes import QueueChanges
 from penstock.node.requests.queues.leader_reads import LeaderReads
+from penstock.node.requests.queues.letter_topics import create_letter_topic
 from penstock.node.requests.queues.priority_topics import PriorityTopics
 from penstock.node.requests.queues.router import QueueRouter
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
@@ -31,6 +32,7 @@ from penstock.node.services.coordination.queue_service import QueueService
 from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.count_limits import Count, CountLimit
+from penstock.raft.metadata.command import check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1.access_service_pb2 import OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
@@ -58,6 +60,7 @@ class QueueSubsystem(CoordinatingSubsystem):
     ) -> None:
         """`leaders` looks up offsets at the partitions' leaders."""
         self._config, self._records = node.config, records
+        self._view, self._controller = cluster.view, membership.client
         self._authorizer = access.authorizer if access.is_on else None
         node_id, limits, view, locator = node.config.node_id, node.config.limits, cluster.view, records.locator
         self._peers = MultiplexClient()
@@ -70,6 +73,8 @@ class QueueSubsystem(CoordinatingSubsystem):
             find_offsets=partial(leaders.find, isolation=COMMITTED),
             check_letters=self._check_letters,
             publish=partial(records.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S, is_dead_letters=True),
+            create_letter_topic=partial(create_letter_topic, membership.client, view),
+            raise_level=self._raise_level,
             cache_bytes=limits.queue_cache_bytes,
             open_jobs=limits.queue_open_jobs,
         )
@@ -119,6 +124,10 @@ class QueueSubsystem(CoordinatingSubsystem):
 
     async def _await_metadata(self, version: int) -> None:
         await self.router.await_metadata(version)
+
+    async def _raise_level(self, level: int) -> None:
+        check_level(self._view.image, level)
+        await self._controller.require_level(level, LETTER_TIMEOUT_S)
 
     def _check_letters(self, queue: QueueInfo, source: str, target: str) -> None:
         """Raise ACCESS_DENIED unless the user who set the dead-letter topic may read `source` and write `target`."""

@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 23
+SUPPORTED_LEVEL = 24
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -120,6 +120,9 @@ PRIORITY_LEVEL = 23
 
 ACCESS_COPY_LEVEL = 23
 """First feature level at which a mirror keeps users and ACLs in step with its source."""
+
+LETTER_LEVEL = 24
+"""First feature level at which a queue retries a job from its dead letter, so that the job's record may be deleted."""
 
 _LEVELS = {
     "genesis": 0,

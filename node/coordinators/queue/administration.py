@@ -3,14 +3,15 @@
 A handler takes the coordinator (`at`), the request and a timeout in seconds. It reads the offsets and dead letters
 ("letters") that it needs, and then has the coordinator run a function of `operations` in its next step (a log write).
 
-`dlq` is a partition of the dead-letter topic. `Queue.retried` has its retry position: the letters below were retried.
+`dlq` is a partition of a dead-letter topic. `Queue.retried` has its retry position: the letters below were retried.
 It also has "notes", which exclude some records' letters from retries, as after a reset has made them jobs again.
 A job is "open" from when the queue's cursor passes its record until it is finished.
 """
 
+import asyncio
 import contextlib
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, TypeVar
@@ -18,9 +19,8 @@ from typing import Any, TypeVar
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.coordinators.queue import operations
-from penstock.node.coordinators.queue.contents import key_hash
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
-from penstock.node.coordinators.queue.letters import origin_of
+from penstock.node.coordinators.queue.letter_scans import bounds_of, read_letters
 from penstock.node.coordinators.queue.messages import TopicPartition, unknown_queue
 from penstock.node.coordinators.queue.operations import JobPosition, Letter, RetryPiece, StatePosition, topic_named
 from penstock.node.coordinators.queue.partition import QueuePartition
@@ -36,8 +36,8 @@ from penstock.v1.consumer_service_pb2 import EarliestOffset, LatestOffset
 
 DEFAULT_PAGE, MAX_PAGE = 100, 1_000
 TOKEN_CHARACTERS = 500
-RETRY_LETTERS = 2_000
-"""The maximum number of dead letters that one step retries."""
+COUNT_S = 0.5
+"""How long a description waits for a fresh count of the dead letters."""
 FEW_NOTES = 1_000
 """A reset or restore skips reading dead letters if that leaves at most this many notes (see `operations.retire`)."""
 Position = TypeVar("Position", JobPosition, StatePosition)
@@ -70,6 +70,9 @@ def description(coordinator: QueueCoordinator, name: str, *, with_details: bool)
 
 async def describe(at: QueueCoordinator, request: v1.DescribeQueueRequest, _: float) -> v1.DescribeQueueResponse:
     """See QueueService."""
+    with contextlib.suppress(PenstockError, TimeoutError):
+        async with asyncio.timeout(COUNT_S):
+            await at.letter_counter.count(_queue(at, request.queue))
     return description(at, request.queue, with_details=True)
 
 
@@ -138,14 +141,20 @@ async def restore_state(
     retried = {(topic_ids.get(one.topic, b""), one.partition): max(0, one.offset) for one in page.retried}
     records: list[tuple[int, ...]] = [(state.partition,) for state in page.partitions]
     records += [(state.partition, job.offset) for state in page.partitions for job in state.jobs]
-    search = await _search(at, info, records, _queue(at, info.name).retried | retried, timeout_s)
+    ends = await _letter_ends(at, info, {state.topic for state in page.partitions}, timeout_s)
+    search = await _search(at, ends, records, _queue(at, info.name).retried | retried, timeout_s)
     await at.operate(info, partial(operations.restore_state, page, search))
     return v1.RestoreQueueStateResponse()
 
 
 async def copy(at: QueueCoordinator, request: v1.CopyQueueStateRequest, _: float) -> v1.CopyQueueStateResponse:
     """See QueueService.CopyQueueState."""
-    await at.operate(queue_info(at, request.queue), partial(operations.copy_state, request))
+    info, page = queue_info(at, request.queue), request.state
+    has_letters = page.retried or any(state.retired for state in page.partitions)
+    topics = {*_queue(at, info.name).topics, *(state.topic for state in page.partitions)}
+    partitions = operations.letter_partitions(at.dependencies.image(), info, topics) if has_letters else []
+    ends = {dlq: (await bounds_of(at.dependencies.reader, dlq)).high_watermark for dlq in partitions}
+    await at.operate(info, partial(operations.copy_state, request, ends))
     return v1.CopyQueueStateResponse()
 
 
@@ -181,22 +190,26 @@ def _existing(at: QueueCoordinator, name: str) -> list[str]:
     return [topic for topic in _queue(at, name).topics if topic in at.dependencies.image().topic_ids]
 
 
-async def _letter_ends(at: QueueCoordinator, info: QueueInfo, timeout_s: float) -> operations.LetterEnds:
-    """Return the ends of a queue's dead-letter topic. There are none if it does not exist."""
-    name = info.settings.dead_letter_topic
-    partitions = partition_keys(partitions_of(at, [name] if name in at.dependencies.image().topic_ids else []))
+async def _letter_ends(
+    at: QueueCoordinator, info: QueueInfo, topics: Iterable[str], timeout_s: float
+) -> operations.LetterEnds:
+    """Return the ends of the topics that take a queue's dead letters from these topics, as far as they exist."""
+    partitions = operations.letter_partitions(at.dependencies.image(), info, topics)
     return dict(zip(partitions, await at.offsets(partitions, timeout_s / 2, latest=LatestOffset()), strict=True))
 
 
 async def _search(
-    at: QueueCoordinator, info: QueueInfo, records: list[tuple[int, ...]], retried: operations.LetterEnds, wait_s: float
+    at: QueueCoordinator,
+    ends: operations.LetterEnds,
+    records: list[tuple[int, ...]],
+    retried: operations.LetterEnds,
+    wait_s: float,
 ) -> operations.LetterSearch:
     """Find out, as time allows, which dead-letter partitions have letters of these records that are not retried yet.
 
     A record is `(partition, offset)`, or `(partition,)` for all of a partition. It needs a note for each dead-letter
     partition that has such a letter or was not searched, so searching only saves notes.
     """
-    ends = await _letter_ends(at, info, wait_s)
     unsearched = {dlq: end for dlq, end in ends.items() if end > retried.get(dlq, 0)}
     search: dict[tuple[int, ...], dict[TopicPartition, int]] = {(): unsearched}  # see LetterSearch
     wanted, deadline_s = set(records), loop_s() + wait_s / 4
@@ -206,7 +219,7 @@ async def _search(
         position = retried.get(dlq, 0)
         with contextlib.suppress(PenstockError):  # the partition stays unsearched
             while position < end and loop_s() < deadline_s:
-                letters, position = await read_letters(at, dlq, position, end, restoring=True)
+                letters, position = await read_letters(at.dependencies.reader, dlq, position, end, restoring=True)
                 for letter in letters:
                     for key in wanted & {(letter.partition,), (letter.partition, letter.offset)}:
                         search.setdefault(key, {})[dlq] = end
@@ -249,7 +262,8 @@ async def reset(at: QueueCoordinator, request: v1.ResetQueueRequest, timeout_s: 
             one.offset = offset
     _queue(at, info.name).check_unused()  # an unused queue writes no letter that the search below would miss
     reopened = offsets or partitions_of(at, [name for name in forgotten if name in at.dependencies.image().topic_ids])
-    search = await _search(at, info, [(one.partition,) for one in reopened], _queue(at, info.name).retried, timeout_s)
+    ends = await _letter_ends(at, info, {one.topic for one in reopened}, timeout_s)
+    search = await _search(at, ends, [(one.partition,) for one in reopened], _queue(at, info.name).retried, timeout_s)
     await at.operate(info, partial(operations.reset, offsets, forgotten, search, validate_only=request.validate_only))
     return v1.ResetQueueResponse(offsets=offsets)
 
@@ -268,12 +282,10 @@ async def _bound(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset], timeou
 async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: float) -> v1.RetryJobsResponse:
     """See QueueService. Letters that are written meanwhile are left for the next call."""
     info, deadline_s = queue_info(at, request.queue), loop_s() + timeout_s / 2
-    if not info.settings.dead_letter_topic:
-        text = f"queue {info.name!r} has no dead-letter topic, so it does not know which jobs it has given up"
-        raise PenstockError(Reason.INVALID_ARGUMENT, text)
-    topic_named(at.dependencies.image(), info.settings.dead_letter_topic)
+    if info.settings.dead_letter_topic:
+        topic_named(at.dependencies.image(), info.settings.dead_letter_topic)
     response = v1.RetryJobsResponse()
-    for dlq, end in (await _letter_ends(at, info, timeout_s)).items():
+    for dlq, end in (await _letter_ends(at, info, _queue(at, info.name).topics, timeout_s)).items():
         stored = _queue(at, info.name).retried.get(dlq, 0)
         position = stored if stored <= end else 0  # an unclean election has truncated the dead-letter topic
         while position < end:
@@ -281,7 +293,7 @@ async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: f
                 response.more = True
                 return response
             with after_write(may_have_written=response.retried > 0 and not request.validate_only):
-                letters, next_offset = await read_letters(at, dlq, position, end)
+                letters, next_offset = await read_letters(at.dependencies.reader, dlq, position, end)
                 max_jobs = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
                 piece = RetryPiece(dlq, None if request.validate_only else stored, letters, next_offset, max_jobs)
                 result = await at.operate(info, partial(operations.retry, piece))
@@ -318,12 +330,14 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
         if partition.cursor > job.offset not in partition.entries  # chained: below the cursor, and without an entry
     }
     letters: dict[TopicPartition, list[Letter]] = {}
-    for dlq, end in (await _letter_ends(at, info, timeout_s) if closed else {}).items():
+    for dlq, end in (
+        await _letter_ends(at, info, {job.topic for job in request.jobs}, timeout_s) if closed else {}
+    ).items():
         position = _queue(at, info.name).retried.get(dlq, 0)
         while position < end:
             if loop_s() >= deadline_s:
                 raise PenstockError(Reason.QUEUE_LIMIT, "the dead letters could not all be searched in time")
-            batch, position = await read_letters(at, dlq, position, end)
+            batch, position = await read_letters(at.dependencies.reader, dlq, position, end)
             letters.setdefault(dlq, []).extend(one for one in batch if (one.partition, one.offset) in closed)
     return await at.operate(info, partial(operations.change_jobs, request, letters))
 
@@ -351,21 +365,3 @@ async def _open_through(
         if found.next_offset < 0 and jobs[0].offset >= first_offset:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {jobs[0].topic!r} cannot be read now; try again")
         await at.operate(info, partial(operations.open_through, jobs[0], read, found))
-
-
-async def read_letters(
-    at: QueueCoordinator, dlq: TopicPartition, offset: int, end: int, *, restoring: bool = False
-) -> tuple[list[Letter], int]:
-    """Return some dead letters from an offset on, and the offset that follows them."""
-    read_result = await at.dependencies.reader.records(*dlq, offset, restoring=restoring)
-    next_offset = min(end, max(read_result.next_offset, read_result.log_start_offset))
-    if next_offset <= offset:
-        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the dead-letter topic cannot be read now; try again")
-    if len(read_result.contents) > RETRY_LETTERS:
-        next_offset = min(next_offset, read_result.contents[RETRY_LETTERS].offset)
-    letters = [
-        Letter(content.offset, *origin, content.size, key_hash(content.key))
-        for content in read_result.contents
-        if content.offset < next_offset and (origin := origin_of(content)) is not None
-    ]
-    return letters, next_offset

@@ -18,10 +18,12 @@ from typing import Any, NamedTuple, TypeVar
 
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.internal_log.log import LOG_LOST, READ_BYTES, UNCOMMITTED, append_request, known_end
+from penstock.node.coordinators.queue.contents import JobContent
 from penstock.node.coordinators.queue.core import MAX_STALL_MS, QueueCoordinatorCore, StallAllowance, Step, StepInput
-from penstock.node.coordinators.queue.letters import letter_of
+from penstock.node.coordinators.queue.letter_scans import LetterCounter
+from penstock.node.coordinators.queue.letters import DyingJob, content_in, letter_of
 from penstock.node.coordinators.queue.messages import WorkerRequest, WorkerResponse
-from penstock.node.coordinators.queue.partition import Entry
+from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, WorkerCall
 from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
@@ -29,10 +31,10 @@ from penstock.node.coordinators.queue.records import QueueLogTable
 from penstock.node.partitions import AppendResult, Partition, PartitionReadRequest
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import parse
 from penstock.protocol.batch import read as read_records
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
@@ -63,6 +65,10 @@ class QueueCoordinatorDependencies:
     """Raises ACCESS_DENIED unless the queue may write dead letters from the first named topic into the second."""
     publish: Callable[[PublishRequest], Awaitable[object]]
     """Writes dead letters to their topic."""
+    create_letter_topic: Callable[[str], Awaitable[object]]
+    """Creates a default dead-letter topic of this name. Returns when this node knows it, also if it existed."""
+    raise_level: Callable[[int], Awaitable[object]]
+    """Raises the cluster's feature level to this one."""
     cache_bytes: int
     """The limit on records that are kept in memory for delivery, for all coordinators of the node together."""
     open_jobs: int
@@ -106,7 +112,7 @@ class QueueCoordinator(BaseCoordinator):
         self._closed_by: PenstockError | None = None
         self._start_searches: dict[tuple[int, bytes, int], _StartSearch] = {}  # by queue, topic and age
         self._stalls = StallAllowance(monotonic_ms())
-        self._complaints = RateLimitedLogger(LOG)
+        self.letter_counter = LetterCounter(dependencies.reader, self._spawn)
         self._spawn(self._load())
 
     # ---- loading and closing
@@ -181,6 +187,7 @@ class QueueCoordinator(BaseCoordinator):
         if self.core.queues:
             self.core.tick()
             self._plan_step()
+            self.letter_counter.tick(self.core.queues.values(), now_ms)
         else:
             self._stalls.observe(now_ms)
 
@@ -359,8 +366,6 @@ class QueueCoordinator(BaseCoordinator):
             reply(outcome)
         for order in step.parcels:
             self._spawn(self._send(order))
-        if step.dropped:
-            self._log_dropped(step.dropped)
         if step.log_start_offset is not None:
             self._log_start_offset = step.log_start_offset
             asyncio.get_running_loop().call_soon(self._guarded, partial(self.tick, monotonic_ms()))
@@ -388,16 +393,6 @@ class QueueCoordinator(BaseCoordinator):
         self._timer = self._timer_ms = None
         self._plan_step()
 
-    def _log_dropped(self, dropped: Sequence[Entry]) -> None:
-        entry = dropped[0]
-        partition = entry.partition
-        topic = self.dependencies.image().topics.get(partition.topic_id)
-        job = f"offset {entry.offset} of partition {partition.index} of {'' if topic is None else topic.name!r}"
-        self._complaints.say(
-            f"queue {partition.queue.info.name!r} has no dead-letter topic, and has given up {len(dropped)} jobs; "
-            f"the first is {job}: {entry.reason!r}"
-        )
-
     # ---- reads and dead letters
 
     async def _read(self, read: QueueRead) -> None:
@@ -412,42 +407,45 @@ class QueueCoordinator(BaseCoordinator):
     async def _send(self, order: ParcelOrder) -> None:
         refusal = None
         try:
-            await self._publish(order)
+            await (self._publish(order) if order.is_addressed else self._create_topic(order))
         except PenstockError as error:
             # A reused id means that an earlier attempt wrote the parcel, when it had other letters.
             refusal = None if REUSED_REQUEST_ID in error.metadata else error.with_traceback(None)
         self.core.on_parcel(order, refusal)
         self._plan_step()
 
+    async def _create_topic(self, order: ParcelOrder) -> None:
+        if name := order.queue.settings.dead_letter_topic:
+            raise PenstockError(Reason.UNKNOWN_TOPIC, f"no topic is named {name!r}", {"topic": name})
+        await self.dependencies.create_letter_topic(dead_letter_topic_of(order.queue.name, None, order.origin.topic))
+
     async def _publish(self, order: ParcelOrder) -> None:
         """Publish a parcel: a batch of dead letters. Its request_id makes a repetition harmless (rule 54)."""
         parcel, dependencies = order.parcel, self.dependencies
-        contents = {job.offset: job.content for job in order.jobs if job.content is not None}
-        missing_offsets = [job.offset for job in order.jobs if job.content is None]
-        while missing_offsets:
-            try:
-                read_result = await dependencies.reader.records(
-                    parcel.source.topic_id, parcel.source.index, missing_offsets[0]
-                )
-            except PenstockError as error:
-                if error.reason is not Reason.OFFSET_ABOVE_END:
-                    raise
-                break
-            read_up_to = max(read_result.next_offset, read_result.log_start_offset)
-            if read_up_to <= missing_offsets[0]:
-                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the record of a dead letter cannot be read yet")
-            wanted = set(missing_offsets)
-            contents |= {content.offset: content for content in read_result.contents if content.offset in wanted}
-            missing_offsets = [offset for offset in missing_offsets if offset >= read_up_to]
+        contents = await self._contents_of(parcel.source, order.jobs)
         target = dependencies.image().topics.get(parcel.target_id)
         if target is None:
             raise PenstockError(Reason.UNKNOWN_TOPIC, "the dead-letter topic was deleted")
-        dependencies.check_letters(order.queue, order.origin.topic, target.name)
+        if order.queue.settings.dead_letter_topic:  # a default topic has the rights of its origin
+            dependencies.check_letters(order.queue, order.origin.topic, target.name)
         letters = [letter_of(order.origin, job._replace(content=contents.get(job.offset))) for job in order.jobs]
         request_id = f"queue-{self.partition.key.topic_id.hex()}-{order.queue.queue_id}-{parcel.number.hex()}"
         await dependencies.publish(
             PublishRequest(topic=target.name, partition=parcel.target_partition, request_id=request_id, records=letters)
         )
+
+    async def _contents_of(self, source: QueuePartition, jobs: Sequence[DyingJob]) -> dict[int, JobContent]:
+        """Return the contents of jobs by offset: from memory, their records, or else their earlier letters."""
+        reader = self.dependencies.reader
+        contents = {job.offset: job.content for job in jobs if job.content is not None}
+        contents |= await reader.records_at(source.topic_id, source.index, {job.offset for job in jobs} - set(contents))
+        lacking = {job.letter: job.offset for job in jobs if job.letter is not None and job.offset not in contents}
+        for dlq in sorted({place[:2] for place in lacking}):
+            offsets = {place.offset: offset for place, offset in lacking.items() if place[:2] == dlq}
+            letters = await reader.records_at(*dlq, offsets) if dlq[0] in self.dependencies.image().topics else {}
+            found = (content_in(letter, source.index, offsets[at]) for at, letter in letters.items())
+            contents |= {content.offset: content for content in found if content is not None}
+        return contents
 
 
 def _resolve(future: "asyncio.Future[Any]", answer: object) -> bool:

@@ -23,10 +23,11 @@ from penstock.node.coordinators.queue.messages import (
     putting_back,
     unknown_queue,
 )
-from penstock.node.coordinators.queue.partition import STEP_CHANGES, CoordinatorContext, Entry, QueuePartition
+from penstock.node.coordinators.queue.partition import STEP_CHANGES, QueuePartition
 from penstock.node.coordinators.queue.queue import IDLE_MS, ParcelOrder, Queue, Reply, WorkerCall
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable, load_queue, write_changes
+from penstock.node.coordinators.queue.state import CoordinatorContext
 from penstock.node.partitions.cleanup.policy import EARLY_SHARE
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -99,8 +100,6 @@ class Step(NamedTuple):
     """The results of operations, each with its reply callback."""
     parcels: Sequence[ParcelOrder]
     """The batches of dead letters to publish."""
-    dropped: Sequence[Entry]
-    """The jobs that were given up without a dead-letter topic."""
     log_start_offset: int | None
     """The records below it are no longer needed."""
 
@@ -199,7 +198,7 @@ class QueueCoordinatorCore:
 
     def on_parcel(self, order: ParcelOrder, error: PenstockError | None) -> None:
         """A batch of dead letters was published, or refused."""
-        self._later(order.parcel.source, lambda queue: queue.on_parcel(order.parcel, error))
+        self._later(order.parcel.source, lambda queue: queue.on_parcel(order, error))
 
     def _later(self, partition: QueuePartition, action: Callable[[Queue], None]) -> None:
         def run() -> None:
@@ -367,22 +366,19 @@ class QueueCoordinatorCore:
         for call in due_calls:
             self.queues[call.request.queue_id].on_waited(call)
         parcels: list[ParcelOrder] = []
-        dropped: list[Entry] = []
         for queue in touched:
             parcels += queue.parcels_to_send()
             self._reads += queue.reads.plan()
             queue.end_waits()
             queue.wake_watches()
             write_changes(queue, record)
-            dropped += queue.context.dropped
-            queue.context.dropped = []
         self._touched = {queue: None for queue in touched if queue.has_work}
         # A step that moves the log start writes a record even without queues, so the log keeps its metadata version.
         value = record.SerializeToString() if record.queues or log_start_offset is not None else None
         self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES  # with a rough overhead per record
         if log_start_offset is not None:
             self._restated_bytes = self._log_bytes
-        step = Step(value, self._reads, self._answers[:], self._outcomes, parcels, dropped, log_start_offset)
+        step = Step(value, self._reads, self._answers[:], self._outcomes, parcels, log_start_offset)
         self._answers.clear()
         self._reads, self._outcomes = [], []
         return step

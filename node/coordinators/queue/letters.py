@@ -3,14 +3,25 @@
 They have the same names as in the dead letters of consumer groups, and come after the record's own headers.
 """
 
+import re
 from typing import NamedTuple
 
-from penstock.node.coordinators.queue.contents import JobContent
+from penstock.node.coordinators.queue.contents import OVERHEAD_BYTES, JobContent
+from penstock.protocol.batch import NO_TIMESTAMP
 from penstock.v1.producer_service_pb2 import PublishRecord
 
 PREFIX = "penstock.dead-letter."
 _DIGITS = 18
 """The digit limit that makes a partition number or an offset fit into 64 bits."""
+_TIME = re.compile(rb"-?[0-9]{1,18}")
+
+
+class LetterPlace(NamedTuple):
+    """Where a dead letter is."""
+
+    topic_id: bytes
+    partition: int
+    offset: int
 
 
 class DyingJob(NamedTuple):
@@ -21,6 +32,8 @@ class DyingJob(NamedTuple):
     reason: str
     content: JobContent | None
     """The job's content, or None if it is not in memory."""
+    letter: LetterPlace | None = None
+    """An earlier dead letter of the job, which has the content too."""
 
 
 class LetterOrigin(NamedTuple):
@@ -66,3 +79,18 @@ def origin_of(letter: JobContent) -> tuple[bytes, int, int] | None:
         return bytes.fromhex(source.decode()), int(partition), int(offset)
     except ValueError:
         return None
+
+
+def content_in(letter: JobContent, partition: int, offset: int) -> JobContent | None:
+    """Return the record at this place as a dead letter has it, or None if the letter is another's or has no content."""
+    origin, names = origin_of(letter), [name for name, _ in letter.headers]
+    if origin is None or origin[1:] != (partition, offset) or PREFIX + "topic" not in names:
+        return None
+    count = len(names) - 1 - names[::-1].index(PREFIX + "topic")
+    own, added = letter.headers[:count], letter.headers[count:]
+    time = dict(added).get(PREFIX + "timestamp-ms") or b""
+    time_ms = int(time) if _TIME.fullmatch(time) else NO_TIMESTAMP
+    if time_ms == NO_TIMESTAMP and letter.key is None and letter.value is None and not own:
+        return None
+    size = letter.size - sum(OVERHEAD_BYTES + len(name) + len(value or b"") for name, value in added)
+    return letter._replace(offset=offset, timestamp_ms=time_ms, headers=own, size=size, due_ms=0)

@@ -64,9 +64,13 @@ class WorkerRequest(NamedTuple):
     yield_ms: int | None = None
     """After this time, the call stops waiting if partitions of its topics that it did not ask for have jobs."""
     is_busy: bool = False
-    """Whether the worker has other jobs, and so must not get one that is suspected of crashing workers."""
+    """Whether the worker has other jobs, and so must not get one that must run alone."""
     is_watch: bool = False
     """With `max_jobs` 0: the call waits until there may be jobs to take."""
+    is_batch: bool = False
+    """Whether the worker does its jobs together. See `suspects`."""
+    needs_more: bool = False
+    """With `is_batch`: it cannot begin without more jobs."""
 
 
 class Job(NamedTuple):
@@ -83,6 +87,8 @@ class Job(NamedTuple):
     leader_epoch: int
     size: int
     """The job's approximate size in an answer, in bytes."""
+    lost: int = 0
+    """How many of its deliveries have ended without a settlement."""
 
 
 class WorkerResponse(NamedTuple):
@@ -98,7 +104,7 @@ class WorkerResponse(NamedTuple):
     waited_ms: int = 0
     """The leases began no earlier than this long after the call."""
     is_suspect: bool = False
-    """The single job is suspected of crashing workers. Without a job: such a job waits for an idle worker."""
+    """The single job must run alone. Without a job: such a job waits for an idle worker."""
     is_repeated: bool = False
     """An earlier attempt went unanswered, so it may have caused the results GONE and LOST."""
     can_watch: bool = True
@@ -126,7 +132,7 @@ def encode_request(request: WorkerRequest) -> bytes:
     queue, queue_id, worker, settlements, topic_ids, partitions, max_jobs, max_bytes, lease_ms, wait_ms, *_ = request
     call = pb.WorkerCall(queue=queue, queue_id=queue_id, worker=worker, topic_ids=topic_ids, max_jobs=max_jobs)
     call.max_bytes, call.lease_ms, call.wait_ms, call.busy = max_bytes, lease_ms, wait_ms, request.is_busy
-    call.watch = request.is_watch
+    call.watch, call.batch, call.needs_more = request.is_watch, request.is_batch, request.needs_more
     if request.yield_ms is not None:
         call.yield_ms = request.yield_ms
     for topic_id, partition in partitions:
@@ -159,6 +165,8 @@ def decode_request(data: bytes) -> WorkerRequest:
         call.yield_ms if call.HasField("yield_ms") else None,
         call.busy,
         call.watch,
+        call.batch,
+        call.needs_more,
     )
 
 
@@ -167,7 +175,7 @@ def encode_response(response: WorkerResponse) -> bytes:
     results, jobs, lease, lease_ms, waited_ms, is_suspect, _, can_watch = response
     answer = pb.WorkerAnswer(results=results, lease=lease, lease_ms=lease_ms, waited_ms=waited_ms, suspect=is_suspect)
     answer.can_watch = can_watch
-    for topic_id, partition, offset, deliveries, timestamp_ms, key, value, headers, leader_epoch, size in jobs:
+    for topic_id, partition, offset, deliveries, timestamp_ms, key, value, headers, leader_epoch, size, lost in jobs:
         job = answer.jobs.add(
             topic_id=topic_id,
             partition=partition,
@@ -178,6 +186,7 @@ def encode_response(response: WorkerResponse) -> bytes:
             value=value,
             leader_epoch=leader_epoch,
             size=size,
+            lost_deliveries=lost,
         )
         for name, content in headers:
             job.headers.add(key=name, value=content)
@@ -199,4 +208,5 @@ def _job_of(job: pb.LeasedJob) -> Job:
     if job.headers:
         headers = [(one.key, one.value if one.HasField("value") else None) for one in job.headers]
     position = job.topic_id, job.partition, job.offset
-    return new(Job, (*position, job.deliveries, job.timestamp_ms, key, value, headers, job.leader_epoch, job.size))
+    content = job.timestamp_ms, key, value, headers, job.leader_epoch, job.size
+    return new(Job, (*position, job.deliveries, *content, job.lost_deliveries))

@@ -4,7 +4,7 @@ Each runs within one step of the coordinator, and raises PenstockError before it
 partition's next offset to hand out. A job is "open", and has an `Entry`, from when the cursor passes it until it is
 finished. It is "dying" while it is given up and its dead letter is unwritten. The "floor" is the last purge's offset.
 
-A "letter" is a dead letter, and a retry opens its job again. `dlq` is a partition of the dead-letter topic, and
+A "letter" is a dead letter, and a retry opens its job again. `dlq` is a partition of a dead-letter topic, and
 `Queue.retried[dlq]` its retry position: the letters below it were retried. A letter that must not be retried is
 "retired" by a "note": a further row in `Queue.retried`. Rule numbers refer to docs/internals/replication-rules.md.
 """
@@ -12,20 +12,25 @@ A "letter" is a dead letter, and a retry opens its job again. `dlq` is a partiti
 import struct
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 from penstock.node.coordinators.queue.contents import key_hash
+from penstock.node.coordinators.queue.letters import LetterPlace
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, Entry, QueuePartition, Total
+from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, QueuePartition
 from penstock.node.coordinators.queue.queue import IDLE_MS, Queue, QueueTopic
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
+from penstock.node.coordinators.queue.state import Entry, Total
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_DELIVERIES, MAX_OPEN_JOBS, MAX_REASON_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import check_token, only_by_mirror
+from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1 import queue_service_pb2 as v1
 
 STATE_PAGE_JOBS = 2_000
@@ -102,13 +107,12 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     if 2 * len(queue.retried) >= MAX_RETIRED:
         text = f"has {len(queue.retried):,} notes of retired dead letters. If a restore has made them, it may have left"
         summary.warnings.append(f"{text} some out, and a retry may then repeat jobs that are done")
-    summary.warnings.extend(_invalid_delays(queue))
-    summary.warnings.extend(_blocked_keys(queue) if with_details else ())
     if queue.dead_letter_error is not None:
         summary.dead_letter_error.CopyFrom(to_status(queue.dead_letter_error))
     sums = dict.fromkeys(_SUMMED, 0)
     for name, partition in _named(queue):
         counts, first = _counts(partition), min(partition.entries, default=None)
+        counts["dead"] = queue.letter_counts.by_partition[partition.topic_id, partition.index]
         for field, count in counts.items():
             sums[field] += count
         oldest_ms = _oldest_ms(partition, first)
@@ -123,27 +127,6 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     summary.workers, response.knows_workers = len(workers), now_ms >= queue.knows_workers_ms
     response.workers.extend(workers if with_details else ())
     return response
-
-
-def _invalid_delays(queue: Queue) -> list[str]:
-    """Return a warning if jobs wait because their delay is invalid, and no dead-letter topic could take them."""
-    count = queue.context.invalid_delays
-    text = (
-        f"holds back {'1 job' if count == 1 else f'{count:,} jobs'} whose header penstock.not-before is not a time in "
-        "milliseconds since 1970. `penstock queue leases --all` lists such jobs as due in the year 9999, and "
-        "`penstock queue job` retries or drops them"
-    )
-    return [text] if count else []
-
-
-def _blocked_keys(queue: Queue) -> list[str]:
-    """Return a warning if failing jobs block keys. Without a dead-letter topic, workers keep them for ever."""
-    if queue.info.settings.dead_letter_topic:
-        return []
-    count = sum(partition.blocked_keys() for _, partition in _named(queue) if partition.delayed)
-    keys = "1 key that is" if count == 1 else f"{count:,} keys that are"
-    advice = "Without a dead-letter topic, a job that always fails stays until it is dropped or its worker skips it"
-    return [f"has {keys} blocked by a job that was put back. {advice}"] if count else []
 
 
 def _counts(partition: QueuePartition) -> dict[str, int]:
@@ -222,7 +205,7 @@ def leases(queue: Queue, request: v1.ListLeasesRequest, after: JobPosition, now_
             _, worker, duration_ms = entry.lease or (b"", "", 0)
             if request.worker in {"", worker}:
                 job = v1.JobLease(topic=name, partition=partition.index, offset=entry.offset, worker=worker)
-                job.deliveries, job.state = entry.deliveries, partition.state_of(entry)
+                job.deliveries, job.state = entry.deliveries + entry.lost, partition.state_of(entry)
                 job.due_ms = entry.due_ms if job.state == "delayed" else 0
                 left_ms = entry.timer_ms - now_ms if entry.timer_ms else duration_ms
                 job.remaining.FromMilliseconds(max(0, min(duration_ms, left_ms)))
@@ -239,6 +222,19 @@ def purge(below: Sequence[v1.QueueOffset], queue: Queue, *, validate_only: bool)
         for partition in queue.partitions.get(one.topic_id, [])[one.partition : one.partition + 1]:
             purged += partition.waiting_below(one.offset) if validate_only else partition.purge(one.offset)
     return purged
+
+
+def letter_partitions(image: MetadataImage, info: QueueInfo, topics: Iterable[str]) -> list[TopicPartition]:
+    """Return the partitions of the topics that take a queue's dead letters from these topics, as far as they exist."""
+    named = info.settings.dead_letter_topic
+    names = {named} if named else {dead_letter_topic_of(info.name, None, topic) for topic in topics}
+    found = (image.topics[image.topic_ids[name]] for name in sorted(names) if name in image.topic_ids)
+    return [(topic.topic_id, index) for topic in found for index in range(len(topic.partitions))]
+
+
+def _letter_topic_id(queue: Queue, topic_id: bytes) -> bytes:
+    topic = queue.context.letter_topic(topic_id)
+    return b"" if topic is None else topic.topic_id
 
 
 def retire(queue: Queue, partition: QueuePartition, offset: int, ends: LetterEnds, *, onward: bool = False) -> None:
@@ -258,22 +254,29 @@ def _check_notes(queue: Queue, more: int) -> None:
         raise PenstockError(Reason.QUEUE_LIMIT, f"{text}: let `penstock queue retry` pass the letters first")
 
 
-def _ends_of(search: LetterSearch, *records: int) -> LetterEnds:
-    """Return where the letters of `(partition,)` or `(partition, offset)` may be. See LetterSearch."""
-    return {**search.get((), {}), **search.get(records, {})}
+def _ends_of(search: LetterSearch, queue: Queue, topic_id: bytes, *records: int) -> LetterEnds:
+    """Return where the letters of a topic's `(partition,)` or `(partition, offset)` may be. See LetterSearch."""
+    ends = {**search.get((), {}), **search.get(records, {})}
+    letters_id = _letter_topic_id(queue, topic_id) if ends else b""
+    return {dlq: end for dlq, end in ends.items() if dlq[0] == letters_id}
 
 
-def _retired(queue: Queue, only: Container[int] | None = None) -> dict[TopicPartition, list[v1.RetiredLetters]]:
-    """Return the retirement notes of the dead-letter topic (or of `only` some partitions), by source partition."""
-    letters_id = queue.context.coordinator.image.topic_ids.get(queue.info.settings.dead_letter_topic)
-    rows: dict[TopicPartition, list[v1.RetiredLetters]] = defaultdict(list)
+def _notes(queue: Queue) -> Iterator[tuple[TopicPartition, TopicPartition, v1.RetiredLetters]]:
+    """Yield each note about a present dead-letter topic: its key in `retried`, its record's partition, its row."""
+    letter_id_of = cache(partial(_letter_topic_id, queue))
     for (key, index), end in queue.retried.items():
-        # A note's key begins with the 16-byte id of the dead-letter topic. The id alone is the key of a retry position.
-        if (only is None or index in only) and key[:16] == letters_id != key:
-            _, topic_id, source_index, offset, onward = _RECORDS.unpack(key)
-            rows[topic_id, source_index] += [
-                v1.RetiredLetters(offset=offset, onward=onward, letter_partition=index, below=end)
-            ]
+        if len(key) == _RECORDS.size:  # the id of a topic alone is the key of a retry position
+            letters_id, topic_id, source_index, offset, onward = _RECORDS.unpack(key)
+            if letters_id == letter_id_of(topic_id):
+                row = v1.RetiredLetters(offset=offset, onward=onward, letter_partition=index, below=end)
+                yield (key, index), (topic_id, source_index), row
+
+
+def _retired(queue: Queue) -> dict[TopicPartition, list[v1.RetiredLetters]]:
+    """Return the notes by the partitions of their records."""
+    rows: dict[TopicPartition, list[v1.RetiredLetters]] = defaultdict(list)
+    for _, source_key, row in _notes(queue):
+        rows[source_key].append(row)
     return rows
 
 
@@ -293,12 +296,13 @@ def reset(
     forgotten_partitions = [
         one for name in forgotten for one in queue.partitions.get(image.topic_ids.get(name, b""), ())
     ]
-    indexes = [one.index for one in forgotten_partitions] + [one.partition for one in offsets]
-    _check_notes(queue, sum(len(_ends_of(search, index)) for index in indexes))
+    places = [(one.topic_id, one.index) for one in forgotten_partitions]
+    places += [(one.topic_id, one.partition) for one in offsets]
+    _check_notes(queue, sum(len(_ends_of(search, queue, *place)) for place in places))
     if validate_only:
         return
     for partition in forgotten_partitions:
-        retire(queue, partition, 0, _ends_of(search, partition.index), onward=True)
+        retire(queue, partition, 0, _ends_of(search, queue, partition.topic_id, partition.index), onward=True)
     for name in forgotten:
         queue.forget(name)
     for topic in topics:
@@ -306,7 +310,7 @@ def reset(
     for one in offsets:
         partition = queue.partitions[one.topic_id][one.partition]
         partition.clear(one.offset, min(partition.floor, one.offset))  # purged letters stay purged
-        retire(queue, partition, one.offset, _ends_of(search, one.partition), onward=True)
+        retire(queue, partition, one.offset, _ends_of(search, queue, one.topic_id, one.partition), onward=True)
 
 
 class Letter(NamedTuple):
@@ -318,6 +322,7 @@ class Letter(NamedTuple):
     offset: int
     size: int
     key_hash: int
+    has_content: bool = True
 
 
 class RetryPiece(NamedTuple):
@@ -340,19 +345,26 @@ class Retried(NamedTuple):
     is_stopped: bool  # whether the retry stopped before the end of the piece
 
 
-def retryable(
-    queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]
-) -> Iterator[tuple[TopicPartition, Letter, QueuePartition | None]]:
-    """Yield a queue's own dead letters, each with its record's partition, or None if it cannot be retried (rule 81)."""
+_FoundLetters: TypeAlias = Iterator[tuple[TopicPartition, Letter, QueuePartition | None]]
+
+
+def retryable(queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]) -> _FoundLetters:
+    """Yield a queue's own dead letters, each with its record's partition, or None if it cannot be retried."""
+    for dlq, letter, partition in unretired(queue, letters):
+        lowest = 0 if partition is None or letter.has_content else partition.log_start_offset
+        yield dlq, letter, partition if partition is not None and lowest <= letter.offset < partition.cursor else None
+
+
+def unretired(queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]) -> _FoundLetters:
+    """Yield a queue's own dead letters, each with its record's partition, or None if it is retired (rule 81)."""
     # If a deleted topic and an existing one have the same source id, the existing one comes later and wins.
     deleted_first = sorted(queue.topics.values(), key=lambda topic: topic.topic_id in queue.partitions)
     by_source = {topic.source: queue.partitions.get(topic.topic_id, []) for topic in deleted_first}
-    retired = _retired(queue, {index for _, index in letters})
-    onward = {source_key: [row for row in notes if row.onward] for source_key, notes in retired.items()}
+    onward = {source_key: [row for row in notes if row.onward] for source_key, notes in _retired(queue).items()}
     own_letters = ((dlq, one) for dlq, found in letters.items() for one in found if one.source in by_source)
     for dlq, letter in own_letters:  # others are of another queue, or a former topic
         partition = next(iter(by_source[letter.source][letter.partition : letter.partition + 1]), None)
-        if partition is None or not partition.lowest_offset <= letter.offset < partition.cursor:
+        if partition is None or letter.offset < partition.floor:
             yield dlq, letter, None
             continue
         source_key = partition.topic_id, partition.index
@@ -363,10 +375,11 @@ def retryable(
         yield dlq, letter, partition if letter.letter_offset >= max(ends) else None
 
 
-def _reopen(partition: QueuePartition, letter: Letter) -> None:
+def _reopen(partition: QueuePartition, dlq: TopicPartition, letter: Letter) -> None:
     ordering_key = letter.key_hash if partition.queue.info.settings.ordered else 0
     entry = Entry(partition, letter.offset, letter.size, ordering_key, partition.queue.coordinator.wall_ms)
     entry.has_expired = True  # a Kafka client may still hold an earlier delivery (rule 56)
+    entry.letter = LetterPlace(*dlq, letter.letter_offset) if letter.has_content else None
     partition.add(entry)
 
 
@@ -385,7 +398,7 @@ def retry(piece: RetryPiece, queue: Queue) -> Retried:
             continue
         retried += 1
         if piece.position is not None:
-            _reopen(partition, letter)
+            _reopen(partition, piece.dlq, letter)
     if piece.position not in {None, position}:
         for key, end in list(queue.retried.items()):
             if (key[0][:16], key[1]) == piece.dlq and end <= position:  # the new position implies this note
@@ -450,7 +463,7 @@ def change_jobs(
             if entry is not None:
                 change(partition, entry)
             elif reopens:
-                _reopen(partition, job_letters.popitem()[1])
+                _reopen(partition, *job_letters.popitem())
     return response
 
 
@@ -491,15 +504,15 @@ def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage
             for one in islice(_ascending(queue, partition, partition.entries, first), room + 1)
             if one.offset < cursor
         ]
-        state.jobs.extend(map(_open_job, jobs[:room]))
+        state.jobs.extend(map(partial(_open_job, _letter_topic_id(queue, partition.topic_id)), jobs[:room]))
         if len(jobs) > room:
             return page, StatePosition(name, partition.index, jobs[room].offset, cursor)
         room -= 1 + len(jobs)
     return page, None
 
 
-def _open_job(entry: Entry) -> v1.OpenJob:
-    return v1.OpenJob(
+def _open_job(letters_id: bytes, entry: Entry) -> v1.OpenJob:
+    job = v1.OpenJob(
         offset=entry.offset,
         size=entry.size,
         deliveries=entry.deliveries - (entry.lease is not None),  # a restore ends the lease, so it is not counted
@@ -508,10 +521,16 @@ def _open_job(entry: Entry) -> v1.OpenJob:
         append_time_ms=entry.append_time_ms,
         give_up_reason=None if entry.parcel is None else entry.reason,
     )
+    if entry.letter is not None and entry.letter.topic_id == letters_id:
+        job.letter.partition, job.letter.offset = entry.letter[1:]
+    return job
 
 
-def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
-    """Apply a page from a mirror, unless the queue has delivered jobs of its topics here (rule 80). Idempotent."""
+def copy_state(request: v1.CopyQueueStateRequest, ends: LetterEnds, queue: Queue) -> None:
+    """Apply a page from a mirror, unless the queue has delivered jobs of its topics here (rule 80). Idempotent.
+
+    `ends` are those of the dead-letter topics here. No later letter is retired, since this site may write it.
+    """
     local_partitions: list[QueuePartition] = []
     for name in {one.topic: None for one in request.state.partitions}:
         topic = topic_named(queue.context.coordinator.image, name)
@@ -526,7 +545,7 @@ def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
         # The page may lack some partitions. Their local cursors must not be taken for those of the mirror's source.
         for partition in local_partitions:
             partition.clear()
-        restore_state(request.state, {}, queue, is_copy=True)
+        restore_state(request.state, {(): ends}, queue, is_copy=True)
 
 
 def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *, is_copy: bool = False) -> None:
@@ -548,11 +567,16 @@ def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *
     for one in page.retried:
         if one.topic in image.topic_ids and one.partition < len(image.topics[image.topic_ids[one.topic]].partitions):
             dlq = image.topic_ids[one.topic], one.partition
-            queue.retried[dlq], queue.changed_retried[dlq] = max(0, one.offset), None
+            position = min(one.offset, search[()].get(dlq, 0)) if is_copy else one.offset
+            queue.retried[dlq], queue.changed_retried[dlq] = max(0, position), None
+    replaced = {(topics[one.topic].topic_id, one.partition) for one in page.partitions if is_copy and not one.continued}
+    for key in [key for key, source_key, _ in _notes(queue) if source_key in replaced] if replaced else ():
+        del queue.retried[key]
+        queue.changed_retried[key] = None
     for state in page.partitions:
         if is_copy and state.continued:
             queue.partitions[topics[state.topic].topic_id][state.partition].extend(state.cursor, state.floor)
-        _restore_partition(state, topics[state.topic], search, queue)
+        _restore_partition(state, topics[state.topic], search, queue, is_copy=is_copy)
 
 
 def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, *, is_copy: bool) -> None:
@@ -572,13 +596,16 @@ def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, 
         and len(state.source) <= MAX_SOURCE_BYTES
         and offsets == sorted(set(offsets))
         and all(0 <= job.offset < cursor and job.due_ms >= 0 and job.deliveries <= MAX_DELIVERIES for job in state.jobs)
+        and all(job.letter.offset >= 0 for job in state.jobs)
     )
     if not is_sound:
         text = f"the state of partition {state.partition} of {state.topic!r} is not one that ReadQueueState"
         raise PenstockError(Reason.INVALID_ARGUMENT, f"{text} has returned, or its pages are not in order")
 
 
-def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, search: LetterSearch, queue: Queue) -> None:
+def _restore_partition(
+    state: v1.QueuePartitionState, topic: TopicInfo, search: LetterSearch, queue: Queue, *, is_copy: bool
+) -> None:
     queue.meet(topic)
     if state.source:
         for name, queue_topic in list(queue.topics.items()):  # no other topic may claim this topic's dead letters
@@ -586,23 +613,33 @@ def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, search: 
                 queue.name_topic(name, QueueTopic(queue_topic.topic_id, queue.own_source(queue_topic.topic_id)))
         queue.name_topic(topic.name, QueueTopic(topic.topic_id, state.source))
     partition = queue.partitions[topic.topic_id][state.partition]
-    ends = _ends_of(search, state.partition)
+    ends, letters_id = _ends_of(search, queue, topic.topic_id, state.partition), _letter_topic_id(queue, topic.topic_id)
+    # The letters of jobs that are unfinished in a backup are newer than it. A mirror's next state may count on them.
+    newer = {} if is_copy else search
     if not state.continued:
         partition.clear(state.cursor, state.floor)
-        retire(queue, partition, state.cursor, ends, onward=True)  # these letters are newer than the state
+        retire(queue, partition, state.cursor, _ends_of(newer, queue, topic.topic_id, state.partition), onward=True)
     for row in state.retired[:MAX_RETIRED]:
         below = {dlq: min(end, row.below) for dlq, end in ends.items() if dlq[1] == row.letter_partition}
         retire(queue, partition, row.offset, below, onward=row.onward)
     for job in state.jobs:
-        is_dying = job.HasField("give_up_reason")
-        if job.offset in partition.entries or job.offset >= partition.cursor:
-            continue
-        if is_dying or job.offset >= partition.lowest_offset:
-            ordering_key = job.key_hash if queue.info.settings.ordered else 0
-            entry = Entry(partition, job.offset, job.size, ordering_key, job.append_time_ms)
-            entry.deliveries, entry.due_ms = job.deliveries, job.due_ms
-            partition.add(entry)
-            has_room = 2 * len(queue.retried) < MAX_RETIRED  # otherwise `describe` warns
-            retire(queue, partition, job.offset, _ends_of(search, state.partition, job.offset) if has_room else {})
-            if is_dying:
-                partition.give_up(entry, shortened(job.give_up_reason))
+        if _restore_job(job, partition, letters_id) and 2 * len(queue.retried) < MAX_RETIRED:  # else `describe` warns
+            retire(queue, partition, job.offset, _ends_of(newer, queue, topic.topic_id, state.partition, job.offset))
+
+
+def _restore_job(job: v1.OpenJob, partition: QueuePartition, letters_id: bytes) -> bool:
+    """Open a job as a backup or a mirror has it. Return whether that has changed anything."""
+    is_dying = job.HasField("give_up_reason")
+    if job.offset in partition.entries or not (0 if is_dying else partition.floor) <= job.offset < partition.cursor:
+        return False
+    ordering_key = job.key_hash if partition.queue.info.settings.ordered else 0
+    entry = Entry(partition, job.offset, job.size, ordering_key, job.append_time_ms)
+    entry.deliveries, entry.due_ms = job.deliveries, job.due_ms
+    if letters_id and job.HasField("letter"):
+        entry.letter = LetterPlace(letters_id, job.letter.partition, job.letter.offset)
+    elif not is_dying and job.offset < partition.log_start_offset:
+        return False
+    partition.add(entry)
+    if is_dying:
+        partition.give_up(entry, shortened(job.give_up_reason))
+    return True

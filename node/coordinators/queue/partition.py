@@ -5,7 +5,8 @@ passes it. It is then waiting, leased or dying (given up, with its dead letter u
 
     waiting --lease--> leased --DONE--> gone
     leased --AGAIN, UNTOUCHED, expiry--> waiting
-    leased --GIVE_UP, or the end of its last delivery--> dying --its dead letter is committed--> gone
+    leased --GIVE_UP, AGAIN in its last attempt, or as `suspects` says--> dying --its dead letter is committed--> gone
+    gone --a retry of its dead letter--> waiting
     waiting --purge, retention, compaction--> gone
 
 A worker "settles" (acknowledges) a job with DONE, AGAIN, UNTOUCHED or GIVE_UP. The "cache" is the records' contents in
@@ -16,19 +17,17 @@ Invariants:
 - Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
   (rule 50 of docs/internals/replication-rules.md).
 - Each change of an entry is noted in `changed`, so it is written in the same step (one log write, see `core`).
-- Each entry that may be delivered is in `_ready` or `lacking`. These also hold offsets that are no longer deliverable.
+- Each entry that may be delivered is in `_ready`, `suspects` or `lacking`. These also hold offsets that are no longer
+  deliverable.
 """
 
 import heapq
 from bisect import insort
 from collections import deque
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from enum import IntEnum
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Sequence
 
 from penstock.node.coordinators.queue.contents import JobContent, invalid_delay_of, key_hash
-from penstock.node.coordinators.queue.deadlines import Deadlines
+from penstock.node.coordinators.queue.letters import LetterPlace
 from penstock.node.coordinators.queue.messages import (
     AGAIN,
     DONE,
@@ -36,19 +35,17 @@ from penstock.node.coordinators.queue.messages import (
     GIVE_UP,
     GONE,
     LOST,
-    NUMBER,
     OK,
     UNTOUCHED,
     Job,
     Settlement,
 )
+from penstock.node.coordinators.queue.state import Delivery, Entry, Parcel, QueueContext, Total
 from penstock.protocol.due_times import INVALID_DUE_MS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import UNSETTLED_REASON
 from penstock.protocol.tuples import new
-from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.isr import writable_from
-from penstock.raft.metadata.queues import QueueInfo
 
 LOG_START = -1
 """A cursor value that means the log start offset, wherever that is."""
@@ -65,167 +62,8 @@ LETTER_BYTES = 1024
 """A dead letter is at most this much larger than its record and its reason."""
 ROOM_FACTOR = 10
 """One of several partitions may have at most this many open jobs for each free slot in its queue (rule 57)."""
-SOON_MS = 10 * 60_000
-"""Jobs that are due later than this get no more than a quarter of the cache."""
-SUSPECT_DELIVERIES = 2
-"""After this many deliveries, a suspect job is delivered alone. A worker's first crash is rarely a job's fault."""
-MAX_DYING = 10_000
-"""A queue's cursors stop at this many unwritten dead letters. Each may have a reason of 1 KiB."""
-
-
-class Total(IntEnum):
-    """The counters of a partition. Each value is an index into the stored list."""
-
-    DONE = 0
-    GIVEN_UP = 1
-    EXPIRED = 2  # leases that ran out
-    PURGED = 3
-    VANISHED = 4  # records that left the log before they were settled
-
-
-class Lease(NamedTuple):
-    """One delivery of some jobs to a worker."""
-
-    number: bytes
-    worker: str
-    duration_ms: int
-
-
-class Parcel:
-    """Records of one partition whose dead letters are published as one batch. It never grows after its step."""
-
-    __slots__ = ("entries", "is_oversized", "number", "size", "source", "target_id", "target_partition")
-
-    def __init__(self, number: bytes, source: "QueuePartition", target_id: bytes, target_partition: int) -> None:
-        self.number = number
-        self.source = source
-        self.target_id = target_id
-        """The id of the dead-letter topic, or empty if that did not exist."""
-        self.target_partition = target_partition
-        self.entries: list[Entry] = []
-        self.size = 0
-        self.is_oversized = False
-        """Whether the parcel has a single record, and its last attempt was refused as too large."""
-
-
-@dataclass(slots=True, eq=False, repr=False)
-class Entry:
-    """An open record."""
-
-    partition: "QueuePartition"
-    offset: int
-    size: int
-    key_hash: int
-    """The hash of the record's key, or 0 if it waits for no other record."""
-    append_time_ms: int
-    deliveries: int = 0
-    has_expired: bool = False
-    """A worker may still believe that it holds the record (rule 56)."""
-    is_suspect: bool = False
-    """A worker has died or closed without settling this job, so the job may be what crashes workers."""
-    due_ms: int = 0
-    backoff_ms: int = 0
-    """The delay with which a worker put the job back."""
-    is_dated: bool = False
-    """Whether the wall time was known when the back-off began, so the next coordinator may trust `due_ms` (rule 52)."""
-    lease: Lease | None = None
-    parcel: Parcel | None = None
-    reason: str = ""
-    """Why the job was given up, if it is in a parcel."""
-    timer_ms: int = 0
-    """If leased: when the lease ends (0 until its step is committed). If waiting: when the job is due (0 if now)."""
-
-
-class CoordinatorContext:
-    """What the queues of one coordinator share. The core sets the times and limits before each step."""
-
-    def __init__(self, leader_epoch: int) -> None:
-        self.leader_epoch = leader_epoch
-        self.image = EMPTY_IMAGE
-        self.now_ms = 0
-        """Monotonic time."""
-        self.wall_ms = 0
-        self.trusted_ms = 0
-        """The wall time up to which delays have ended. 0 while the time is not known (rule 52)."""
-        self.leases: Deadlines[Entry] = Deadlines(20)  # when leases end, rounded up to 20 ms
-        self.delays: Deadlines[Entry] = Deadlines(10)
-        self.backoffs: Deadlines[Entry] = Deadlines(10)
-        """Back-offs by monotonic time; `delays` is by wall time. An earlier coordinator's back-off may be in both."""
-        self.cache_limit = 0
-        """This coordinator's cache size in bytes: the node's limit minus what the other coordinators use."""
-        self.cached_bytes = 0
-        self.open_limit = 0  # the most open jobs, computed in the same way
-        self.open_jobs = 0
-        self.partitions = 0
-        self.changes = 0
-        """The number of entries changed in this step."""
-        self.started: list[Entry] = []
-        """The entries whose leases start or restart when this step is committed."""
-        self._counter = 0
-
-    def new_number(self) -> bytes:
-        """Return a number for a lease or a parcel."""
-        self._counter += 1
-        return NUMBER.pack(self.leader_epoch, self._counter)
-
-    @property
-    def has_spare_cache(self) -> bool:
-        """Whether contents may be kept that no worker waits for."""
-        return 2 * self.cached_bytes < self.cache_limit
-
-    def is_too_early(self, entry: Entry) -> bool:
-        """Whether a delayed job is due so late that its content should not take up room in the cache."""
-        return entry.due_ms > self.wall_ms + SOON_MS and 4 * self.cached_bytes >= self.cache_limit
-
-
-class QueueContext:
-    """What the partitions of one queue share. Its dicts are ordered sets."""
-
-    def __init__(self, info: QueueInfo, coordinator: CoordinatorContext) -> None:
-        self.info = info
-        self.coordinator = coordinator
-        self.partitions = 0
-        self.priorities = 0  # the number of different priorities that the partitions have
-        self.open_jobs = 0
-        self.dying = 0
-        self.scheduled = 0
-        """The number of delayed jobs without a back-off. Only the wall time ends their delays."""
-        self.invalid_delays = 0
-        """How many of those have an invalid header, and wait for an operator (rule 52)."""
-        self.ahead_bytes = 0
-        self.dirty: dict[QueuePartition, None] = {}
-        """The partitions to write in this step."""
-        self.offering: dict[QueuePartition, None] = {}
-        """The partitions that may have a deliverable job in memory, in the order of their turns."""
-        self.to_plan: dict[QueuePartition, None] = {}
-        """The partitions that may need a read."""
-        self.to_sweep: dict[QueuePartition, None] = {}
-        """The partitions that may have waiting entries below their floor or log start."""
-        self.parcels: dict[Parcel, None] = {}
-        self.unsent: dict[Parcel, None] = {}  # the parcels that wait to be published
-        self.dropped: list[Entry] = []
-        """The jobs given up in this step without a dead-letter topic."""
-
-    @property
-    def is_full(self) -> bool:
-        """Whether no further record may become open (rule 57)."""
-        coordinator = self.coordinator
-        is_node_full = coordinator.open_jobs >= coordinator.open_limit
-        return is_node_full or self.open_jobs >= self.info.settings.max_open or self.dying >= MAX_DYING
-
-
-class Delivery:
-    """The jobs that a call gets in this step, while they are collected."""
-
-    __slots__ = ("bytes_left", "is_busy", "is_suspect", "jobs", "jobs_left", "lease")
-
-    def __init__(self, lease: Lease, max_jobs: int, max_bytes: int) -> None:
-        self.lease = lease
-        self.jobs_left = max_jobs
-        self.bytes_left = max_bytes
-        self.jobs: list[Job] = []
-        self.is_busy = False  # the worker has other jobs, so it gets no job that must run alone
-        self.is_suspect = False  # such a job was delivered, or withheld from a busy worker
+_VERDICTS = frozenset({DONE, AGAIN, GIVE_UP})
+"""The actions by which a worker shows that it has outlived a job."""
 
 
 class QueuePartition:
@@ -253,6 +91,8 @@ class QueuePartition:
         self.leased: dict[int, Entry] = {}
         self.put_back = self.delayed = self.dying = 0  # counts of entries; `put_back`: waiting, and delivered before
         self._ready: list[int] = []  # a heap of the offsets that can be delivered from the cache
+        self.suspects: list[int] = []
+        """Like `_ready`, for the suspects that are kept apart."""
         self.lacking: list[int] = []
         """Like `_ready`, a heap of offsets, but the contents of these must be read again."""
         self._keys: dict[int, list[int] | deque[int]] = {}
@@ -286,6 +126,9 @@ class QueuePartition:
         lease = entry.lease
         if lease is None or not (lease.number == number if number else by_member and lease.worker == worker):
             return LOST  # rule 49
+        if entry.is_suspect and action in _VERDICTS and reason != UNSETTLED_REASON:
+            self.queue.suspects.on_survived(entry)
+            self._note(offset)
         if action == DONE:
             self.totals[Total.DONE] += 1
             self._drop(entry)
@@ -295,19 +138,20 @@ class QueuePartition:
         elif action == GIVE_UP:
             self.give_up(entry, reason or "the worker gave it up")
         elif by_member and (not number or entry.has_expired):
-            pass  # rule 56: a Kafka client may mean an earlier delivery while it works on this one, so the lease stays
-        elif action == UNTOUCHED:
-            self._release(entry, delay_ms, entry.deliveries - 1)
-        elif action == AGAIN:
-            entry.is_suspect |= reason == UNSETTLED_REASON
-            self._end_delivery(entry, delay_ms, reason or "it was put back after its last delivery")
+            # Rule 56: a Kafka client may mean an earlier delivery while it works on this one, so the lease stays.
+            entry.is_released |= action == AGAIN
+        else:
+            self._put_back(entry, action, delay_ms, reason)
         return OK
 
     def expire(self, entry: Entry) -> None:
         """The lease has run out (rule 48)."""
         self.totals[Total.EXPIRED] += 1
-        entry.has_expired = entry.is_suspect = True
-        self._end_delivery(entry, 0, "the lease of its last delivery ran out")
+        entry.has_expired = True
+        if entry.is_released:
+            self._put_back(entry, AGAIN, 0, "")
+        else:
+            self._lose(entry, 0, "the lease of its last delivery ran out")
 
     def wake(self, entry: Entry) -> None:
         """The delay has ended."""
@@ -320,20 +164,31 @@ class QueuePartition:
         entry.timer_ms = 0
         self.delayed -= 1
         self.queue.scheduled -= not entry.backoff_ms
-        self.queue.invalid_delays -= entry.due_ms == INVALID_DUE_MS
 
     def hasten(self, entry: Entry) -> None:
         """An operator ends a delay."""
         self._release(entry, 0, entry.deliveries)
 
-    def _end_delivery(self, entry: Entry, delay_ms: int, reason: str) -> None:
-        if entry.deliveries >= self.queue.info.settings.max_deliveries:
-            self.give_up(entry, reason)
+    def _put_back(self, entry: Entry, action: int, delay_ms: int, reason: str) -> None:
+        if action == UNTOUCHED:
+            self._release(entry, delay_ms, entry.deliveries - 1)
+        elif reason == UNSETTLED_REASON:
+            self._lose(entry, delay_ms, reason)
+        elif entry.deliveries >= self.queue.info.settings.max_deliveries:
+            self.give_up(entry, reason or "it was put back after its last delivery")
         else:
             self._release(entry, delay_ms, entry.deliveries)
 
+    def _lose(self, entry: Entry, delay_ms: int, reason: str) -> None:
+        """End a delivery of which the worker has said nothing (rule 53)."""
+        if self.queue.suspects.on_lost(entry):
+            self.give_up(entry, reason)
+        else:
+            entry.lost += 1
+            self._release(entry, delay_ms, entry.deliveries - 1)
+
     def _release(self, entry: Entry, delay_ms: int, deliveries: int) -> None:
-        if entry.offset < self.lowest_offset:
+        if self._is_stale(entry):
             self._discard(entry)
             return
         self._leave(entry)
@@ -349,6 +204,8 @@ class QueuePartition:
     def add(self, entry: Entry) -> None:
         """Open a record in the state that its entry has."""
         self._insert(entry)
+        if entry.letter is not None:
+            self.queue.by_letter[entry.letter] = entry
         self._enter(entry)
         if entry.backoff_ms and entry.is_dated:  # part of the back-off passed under another coordinator
             self._coordinator.delays.add(entry, entry.due_ms)
@@ -377,19 +234,20 @@ class QueuePartition:
             self.leased[entry.offset] = entry
             if entry.key_hash:
                 self._leased_keys.add(entry.key_hash)
+            if entry.is_suspect:
+                self.queue.suspects.hold(entry, entry.lease.worker)
             self._start(entry)
         elif entry.parcel is not None:
             self.dying += 1
             self.queue.dying += 1
         else:
-            self.put_back += entry.deliveries > 0
+            self.put_back += entry.deliveries + entry.lost > 0
             coordinator = self._coordinator
             if entry.backoff_ms:  # rule 52
                 entry.timer_ms = coordinator.backoffs.add(entry, coordinator.now_ms + entry.backoff_ms)
             elif entry.due_ms > coordinator.trusted_ms:
                 entry.timer_ms = coordinator.delays.add(entry, entry.due_ms)
                 self.queue.scheduled += 1
-                self.queue.invalid_delays += entry.due_ms == INVALID_DUE_MS
             self.delayed += entry.timer_ms > 0
             if entry.timer_ms and coordinator.is_too_early(entry):
                 self._uncache(entry.offset)
@@ -398,13 +256,16 @@ class QueuePartition:
         """Undo `_enter`."""
         if entry.lease is not None:
             del self.leased[entry.offset]
+            entry.is_released = False
             self._leased_keys.discard(entry.key_hash)
+            if entry.is_suspect:
+                self.queue.suspects.release(entry)
             self._coordinator.leases.remove(entry, entry.timer_ms)
         elif entry.parcel is not None:
             self.dying -= 1
             self.queue.dying -= 1
         else:
-            self.put_back -= entry.deliveries > 0
+            self.put_back -= entry.deliveries + entry.lost > 0
             if entry.timer_ms:
                 self._end_delay(entry)
         entry.lease, entry.parcel, entry.timer_ms, entry.due_ms, entry.backoff_ms = None, None, 0, 0, 0
@@ -423,6 +284,8 @@ class QueuePartition:
         self._coordinator.open_jobs -= 1
         self._uncache(offset)
         self._note(offset)
+        if entry.letter is not None:
+            self.queue.by_letter.pop(entry.letter, None)
         if entry.key_hash:
             offsets = self._keys[entry.key_hash]
             offsets.remove(offset)
@@ -462,8 +325,16 @@ class QueuePartition:
 
     @property
     def lowest_offset(self) -> int:
-        """The lowest offset that may be delivered."""
+        """The lowest offset whose record may be delivered."""
         return max(self.floor, self.log_start_offset)
+
+    def _is_stale(self, entry: Entry) -> bool:
+        """Whether a job was purged, or has neither a record nor a dead letter."""
+        return entry.offset < (self.lowest_offset if entry.letter is None else self.floor)
+
+    def letter_to_read(self, entry: Entry) -> LetterPlace | None:
+        """Return the dead letter that has a job's content, if its record is deleted."""
+        return entry.letter if entry.offset < self.log_start_offset else None
 
     @property
     def is_full(self) -> bool:
@@ -475,7 +346,7 @@ class QueuePartition:
 
     @property
     def at_hand(self) -> int:
-        """An upper bound on the jobs that can be delivered without a read."""
+        """An upper bound on the jobs that any worker can get without a read."""
         return len(self._ready) + (0 if self.is_full else len(self.ahead))
 
     @property
@@ -485,14 +356,10 @@ class QueuePartition:
 
     def _may_give(self, entry: Entry) -> bool:
         """Whether an entry can be leased now. In an ordered queue, only the first of a key, and one at a time."""
-        if entry.lease is not None or entry.parcel is not None or entry.timer_ms or entry.offset < self.lowest_offset:
+        if entry.lease is not None or entry.parcel is not None or entry.timer_ms or self._is_stale(entry):
             return False
         hashed = entry.key_hash
         return not hashed or (self._keys[hashed][0] == entry.offset and hashed not in self._leased_keys)  # rule 51
-
-    def blocked_keys(self) -> int:
-        """Return how many keys have jobs that wait for one which a worker has put back with a delay."""
-        return sum(len(offsets) > 1 and self.entries[offsets[0]].backoff_ms > 0 for offsets in self._keys.values())
 
     def state_of(self, entry: Entry) -> str:
         """Return an entry's state as it is shown to operators."""
@@ -504,12 +371,15 @@ class QueuePartition:
     def _offer(self, entry: Entry) -> None:
         if not self._may_give(entry):
             return
-        if entry.offset in self._contents:
-            heapq.heappush(self._ready, entry.offset)
-            self.queue.offering[self] = None
-        else:
+        if entry.offset not in self._contents:
             heapq.heappush(self.lacking, entry.offset)
             self.queue.to_plan[self] = None
+        elif self.queue.suspects.is_kept_apart(entry):
+            heapq.heappush(self.suspects, entry.offset)
+            self.queue.offering_suspects[self] = None
+        else:
+            heapq.heappush(self._ready, entry.offset)
+            self.queue.offering[self] = None
 
     def _offer_first(self, entry: Entry) -> None:
         """Offer an entry whose lease has ended, or the earlier one of its key that a retry has opened meanwhile."""
@@ -522,30 +392,41 @@ class QueuePartition:
 
     def give_ready(self, delivery: Delivery, least_deliveries: int = 0) -> bool:
         """Lease open records, stopping at one with fewer than `least_deliveries`. Return whether more may be left."""
-        ready, most = self._ready, self.queue.info.settings.max_deliveries
-        while ready and delivery.jobs_left > 0 and self._coordinator.changes < 2 * STEP_CHANGES:
-            entry = self.entries.get(ready[0])
+        while delivery.jobs_left > 0 and (entry := self._first_of(self._ready)) is not None:
+            if entry.deliveries + entry.lost < least_deliveries:
+                return False
+            if not self.give(entry, delivery):
+                break
+        return bool(self._ready)
+
+    def next_suspect(self) -> Entry | None:
+        """Return the first suspect that is kept apart, and can be delivered without a read."""
+        return self._first_of(self.suspects)
+
+    def _first_of(self, heap: list[int]) -> Entry | None:
+        """Return the first job of `_ready` or `suspects` that can be leased, if this step has room for it."""
+        while heap and self._coordinator.changes < 2 * STEP_CHANGES:
+            entry = self.entries.get(heap[0])
             if entry is None or not self._may_give(entry):
-                heapq.heappop(ready)
+                heapq.heappop(heap)
                 continue
             content = self._contents.get(entry.offset)
-            if content is None:
-                heapq.heappop(ready)
+            if content is None or self.queue.suspects.is_kept_apart(entry) != (heap is self.suspects):
+                heapq.heappop(heap)
                 self._offer(entry)
-            elif content.problem or entry.deliveries >= most:  # rule 53: the limit may have been lowered
-                self.give_up(entry, content.problem or "it has had its last delivery")
-            elif entry.deliveries < least_deliveries:
-                return False
+            elif content.problem or entry.deliveries >= self.queue.info.settings.max_deliveries:
+                self.give_up(entry, content.problem or "it has had its last delivery")  # the limit may be lower now
             else:
-                is_alone = entry.is_suspect and entry.deliveries >= min(SUSPECT_DELIVERIES, most - 1)
-                if delivery.jobs and (is_alone or entry.size > delivery.bytes_left):
-                    break
-                if not (is_alone and delivery.is_busy):
-                    self._leave(entry)
-                    self._lease(entry, content, delivery)
-                if is_alone:
-                    delivery.jobs_left, delivery.is_suspect = 0, True
-        return bool(ready)
+                return entry
+        return None
+
+    def give(self, entry: Entry, delivery: Delivery) -> bool:
+        """Lease a waiting job whose content is cached. Return False if the delivery has no room for it."""
+        if delivery.jobs and entry.size > delivery.bytes_left:
+            return False
+        self._leave(entry)
+        self._lease(entry, self._contents[entry.offset], delivery)
+        return True
 
     def give_next(self, delivery: Delivery) -> bool:
         """Move the cursor over what was read, and lease what is deliverable. Return whether it can go on."""
@@ -582,7 +463,8 @@ class QueuePartition:
         entry.deliveries += 1  # rule 53: in the same batch
         self._enter(entry)
         offset, time_ms, key, value, headers, epoch, size, _, _, _ = content
-        job = self.topic_id, self.index, offset, entry.deliveries, time_ms, key, value, headers, epoch, size
+        deliveries = entry.deliveries + (lost := entry.lost)
+        job = self.topic_id, self.index, offset, deliveries, time_ms, key, value, headers, epoch, size, lost
         delivery.jobs.append(new(Job, job))
         delivery.jobs_left -= 1
         delivery.bytes_left -= size
@@ -596,24 +478,19 @@ class QueuePartition:
     # ---- giving up
 
     def give_up(self, entry: Entry, reason: str) -> None:
-        """Put an open record into a parcel, or drop it if the queue has no dead-letter topic."""
+        """Put an open record into a parcel."""
         self.totals[Total.GIVEN_UP] += 1
         entry.reason = reason
-        if self.queue.info.settings.dead_letter_topic:
-            self._pack(entry)
-            self._offer_first(entry)
-        else:
-            self.queue.dropped.append(entry)
-            self._drop(entry)
+        self._pack(entry)
+        self._offer_first(entry)
 
     def check_delay(self, entry: Entry, content: JobContent) -> None:
-        """Give up a new job whose delay is invalid. Without a dead-letter topic it stays delayed instead (rule 52)."""
-        if content.due_ms == INVALID_DUE_MS and self.queue.info.settings.dead_letter_topic:
+        """Give up a new job whose delay is invalid (rule 52)."""
+        if content.due_ms == INVALID_DUE_MS:
             self.give_up(entry, invalid_delay_of(content))
 
     def _pack(self, entry: Entry, most_records: int = PARCEL_RECORDS) -> None:
-        parcel, image = self._parcel, self._coordinator.image
-        target = image.topics.get(image.topic_ids.get(self.queue.info.settings.dead_letter_topic, b""))
+        parcel, image, target = self._parcel, self._coordinator.image, self.queue.letter_topic(self.topic_id)
         most_bytes = PARCEL_BYTES if target is None else min(PARCEL_BYTES, target.config.max_batch_bytes)
         size = entry.size + len(entry.reason.encode()) + LETTER_BYTES
         if parcel is None or len(parcel.entries) >= most_records or parcel.size + size > most_bytes:
@@ -633,7 +510,7 @@ class QueuePartition:
             self._pack(entry, 1 if singly else PARCEL_RECORDS)
 
     def finish(self, parcel: Parcel) -> None:
-        """The letters of a parcel are committed, or are no longer wanted (rule 54)."""
+        """The letters of a parcel are committed (rule 54)."""
         for entry in self._unpack(parcel):
             self._drop(entry)
 
@@ -678,17 +555,30 @@ class QueuePartition:
 
     def take_again(self, contents: Sequence[JobContent], first_offset: int, next_offset: int) -> None:
         """Take all records that the log has between two offsets. Open ones that it lacks were compacted."""
-        coordinator, read_offsets = self._coordinator, {content.offset for content in contents}
+        read_offsets = {content.offset for content in contents}
         for content in contents:
-            entry = self.entries.get(content.offset)
-            if entry is None or entry.offset in self._contents:
-                continue
-            if (coordinator.has_spare_cache and not coordinator.is_too_early(entry)) or self._may_give(entry):
-                self._contents[entry.offset] = content
-                coordinator.cached_bytes += content.size + CACHED_BYTES
-                self._offer(entry)
+            if (entry := self.entries.get(content.offset)) is not None:
+                self.cache(entry, content)
         while (offset := self.first_lacking()) is not None and first_offset <= offset < next_offset:
-            if offset in read_offsets:  # it has just become deliverable, as an earlier record of its key was dropped
+            # One that was read has just become deliverable, as an earlier record of its key was dropped.
+            if offset in read_offsets or self.letter_to_read(self.entries[offset]):
+                return
+            self._discard(self.entries[offset])
+
+    def cache(self, entry: Entry, content: JobContent) -> None:
+        """Keep the content of an open job that was read again, if it is needed now or there is room."""
+        coordinator = self._coordinator
+        has_room = coordinator.has_spare_cache and not coordinator.is_too_early(entry)
+        if entry.offset not in self._contents and (has_room or self._may_give(entry)):
+            self._contents[entry.offset] = content
+            coordinator.cached_bytes += content.size + CACHED_BYTES
+            self._offer(entry)
+
+    def discard_without_letters(self, is_missing: Callable[[LetterPlace], bool]) -> None:
+        """Drop the next jobs that have no record, as far as their dead letters are missing too."""
+        while (offset := self.first_lacking()) is not None and self._coordinator.changes < STEP_CHANGES:
+            letter = self.letter_to_read(self.entries[offset])
+            if letter is None or not is_missing(letter):
                 return
             self._discard(self.entries[offset])
 
@@ -703,8 +593,8 @@ class QueuePartition:
         self._coordinator.cached_bytes -= sum(content.size + CACHED_BYTES for content in self._contents.values())
         self._contents = {}
         self.ahead.clear()
-        self.lacking = sorted({*self.lacking, *self._ready})
-        self._ready = []
+        self.lacking = sorted({*self.lacking, *self._ready, *self.suspects})
+        self._ready, self.suspects = [], []
         self.read_offset, self.read_epoch, self.next_append_time_ms = self.cursor, self.cursor_epoch, None
         self.generation += 1
         self.queue.to_plan[self] = None
@@ -729,12 +619,11 @@ class QueuePartition:
 
     def waiting_below(self, offset: int) -> int:
         """Return how many jobs below an offset are waiting. Records from the cursor on are counted by offsets."""
-        lowest = self.lowest_offset
         waiting = sum(
-            lowest <= entry.offset < offset and entry.lease is None and entry.parcel is None
+            entry.offset < offset and entry.lease is None and entry.parcel is None and not self._is_stale(entry)
             for entry in self.entries.values()
         )
-        return waiting + max(0, offset - max(self.cursor, lowest))
+        return waiting + max(0, offset - max(self.cursor, self.lowest_offset))
 
     def on_log_start(self, offset: int) -> None:
         """The leader has said where the log starts."""
@@ -760,7 +649,7 @@ class QueuePartition:
         self.queue.to_plan[self] = None
 
     def sweep(self) -> bool:
-        """Drop waiting entries below `lowest_offset`, as far as this step has room. Return whether none is left.
+        """Drop waiting entries that are purged or deleted, as far as this step has room. Return whether none is left.
 
         Leases go on (rule 48), and dead letters are still written.
         """
@@ -769,7 +658,7 @@ class QueuePartition:
             self._stale = sorted((offset for offset in self.entries if offset < lowest), reverse=True)
         while self._stale and self._coordinator.changes < STEP_CHANGES:
             entry = self.entries.get(self._stale.pop())
-            if entry is not None and entry.lease is None and entry.parcel is None:
+            if entry is not None and entry.lease is None and entry.parcel is None and self._is_stale(entry):
                 self._discard(entry)
         return not self._stale
 
@@ -805,10 +694,12 @@ class QueuePartition:
             self._unpack(parcel)
         for entry in self.entries.values():
             self._leave(entry)
+            if entry.letter is not None:
+                self.queue.by_letter.pop(entry.letter, None)
         self.queue.open_jobs -= len(self.entries)
         self._coordinator.open_jobs -= len(self.entries)
         self.entries, self.changed, self._keys = {}, {}, {}
-        self._ready, self.lacking, self._stale = [], [], []
+        self._ready, self.suspects, self.lacking, self._stale = [], [], [], []
         self.cursor, self.cursor_epoch, self.floor, self.log_start_offset = cursor, NO_EPOCH, floor, 0
         self.totals = [0] * len(Total)
         self.is_cleared = True

@@ -11,8 +11,9 @@ from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 
 from penstock.node.coordinators.queue.messages import TopicPartition, WorkerRequest
-from penstock.node.coordinators.queue.partition import Delivery, QueueContext, QueuePartition
+from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.reads import ReadPlanner
+from penstock.node.coordinators.queue.state import Delivery, QueueContext
 from penstock.node.coordinators.queue.turns import Turns
 from penstock.protocol.limits import MAX_TAKEN_JOBS
 
@@ -214,14 +215,14 @@ class Ranking:
     def _give(self, level: _Level, delivery: Delivery, most: int) -> int:
         """Give at most so many jobs of a level. Return how many.
 
-        The delivery is complete if the next job does not fit, or must run alone. That job then begins a later one.
+        The delivery is complete if the next job does not fit. That job then begins a later one.
         """
         turns, room, before = level.turns, delivery.jobs_left, len(delivery.jobs)
         delivery.jobs_left = min(room, most)
         if not turns.give_again(delivery):
             turns.give(delivery)
         given = len(delivery.jobs) - before
-        is_complete = delivery.is_suspect or given == room or (given < most and bool(turns.partitions))
+        is_complete = given == room or (given < most and bool(turns.partitions))
         delivery.jobs_left = 0 if is_complete else room - given
         owed = self._priorities.owed
         if level.priority in owed:

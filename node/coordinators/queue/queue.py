@@ -12,9 +12,10 @@ Rule numbers refer to docs/internals/replication-rules.md.
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from penstock.node.coordinators.queue.deadlines import Deadlines
+from penstock.node.coordinators.queue.letter_counts import LetterCounts
 from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin
 from penstock.node.coordinators.queue.messages import (
     GONE,
@@ -23,19 +24,12 @@ from penstock.node.coordinators.queue.messages import (
     WorkerRequest,
     WorkerResponse,
 )
-from penstock.node.coordinators.queue.partition import (
-    LOG_START,
-    STEP_CHANGES,
-    CoordinatorContext,
-    Delivery,
-    Lease,
-    Parcel,
-    QueueContext,
-    QueuePartition,
-)
+from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, QueuePartition
 from penstock.node.coordinators.queue.priorities import Priorities, Ranking
 from penstock.node.coordinators.queue.reads import ReadPlanner
+from penstock.node.coordinators.queue.state import CoordinatorContext, Delivery, Lease, Parcel, QueueContext
 from penstock.node.coordinators.queue.turns import Turns
+from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
 from penstock.protocol.reasons import Reason
@@ -129,6 +123,8 @@ class ParcelOrder(NamedTuple):
     queue: QueueInfo
     origin: LetterOrigin
     jobs: Sequence[DyingJob]
+    is_addressed: bool = True
+    """False if the parcel has no topic. Then nothing is published, but a default topic is created."""
 
 
 class Queue:
@@ -152,8 +148,7 @@ class Queue:
         """Per dead-letter partition, the offset below which all was retried. `operations.retire` adds longer keys."""
         self.listing: tuple[object, list[int]] = None, []
         """The listing that is being read page by page, and its sorted offsets."""
-        self.letter_scans: dict[TopicPartition, tuple[object, dict[int, Any]]] = {}
-        """Per dead-letter partition, what `holds` has read of it to learn which records a retry still needs."""
+        self.letter_counts = LetterCounts()
         self.changed_topics: dict[str, None] = {}  # the keys of `topics` to write in this step
         self.changed_retried: dict[TopicPartition, None] = {}  # likewise of `retried`
         self.workers: dict[str, int] = {}
@@ -241,7 +236,7 @@ class Queue:
     def _check_source(self, topic: TopicInfo) -> None:
         if topic.internal:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {topic.name!r} is internal, so it has no jobs")
-        if topic.name == self.info.settings.dead_letter_topic:
+        if topic.name == self.info.settings.dead_letter_topic or is_default_of(self.info.name, topic.name):
             text = f"queue {self.info.name!r} cannot take jobs from its own dead-letter topic {topic.name!r}"
             raise PenstockError(Reason.INVALID_ARGUMENT, f"{text}: use another queue, or `penstock queue retry`")
 
@@ -299,7 +294,7 @@ class Queue:
             self._assigned = None
             partition.clear()
             self.reads.remove(partition)
-            for partitions in (context.dirty, context.offering, context.to_plan, context.to_sweep):
+            for partitions in context.sets_of_partitions():
                 partitions.pop(partition, None)
             for selection in self._selected.pop(partition, ()):
                 del selection.members[partition]
@@ -326,7 +321,7 @@ class Queue:
     def release(self) -> None:
         """End the cycles of references through the partitions, so that a closed coordinator is freed at once."""
         context = self.context
-        for partitions in (context.dirty, context.offering, context.to_plan, context.to_sweep):
+        for partitions in context.sets_of_partitions():
             partitions.clear()
 
     def close(self, error: PenstockError) -> None:
@@ -350,6 +345,8 @@ class Queue:
                 text = f"{WAITING_CALLS} calls already wait for jobs of queue {request.queue!r}; try again later"
                 raise PenstockError(Reason.OVERLOADED, text)
         if request.worker:
+            if request.worker not in self.workers:
+                self.context.suspects.on_new_worker(request.worker)
             self.workers[request.worker] = now_ms
         results = call.results = []
         for settlement in request.settlements:
@@ -496,12 +493,51 @@ class Queue:
             if partition.sweep():
                 del context.to_sweep[partition]
         self._assign_priorities()
+        self._serve_suspects()
         if context.priorities > 1:
             self._serve_by_priority()
             return
         for selection in list(self._awaited):
             if context.offering:
                 self._serve(selection, self._give_by_turns)
+
+    def _serve_suspects(self) -> None:
+        """Give the suspects that are kept apart to the calls that may have them. They go before other jobs."""
+        offering = self.context.offering_suspects
+        for selection in list(self._awaited) if offering else ():
+            partitions = self._with_suspects(selection)
+            for call in list(selection.waiting) if partitions else ():
+                delivery = self._new_delivery(call, call.request.max_jobs)
+                has_last = [self._give_suspects(partition, call.request, delivery) for partition in partitions]
+                if delivery.jobs and not any(has_last) and self.context.priorities < 2:  # a batch is filled up
+                    Turns([one for one in self.context.offering if one in selection.members], 1).give(delivery)
+                self._deliver(selection, call, delivery)
+        for partition in [partition for partition in offering if not partition.suspects]:
+            del offering[partition]
+            self.context.to_plan[partition] = None
+
+    def _with_suspects(self, selection: Selection) -> list[QueuePartition]:
+        """Return the partitions whose suspects are next for a selection. With a share, no priority waits for ever."""
+        partitions = [one for one in self.context.offering_suspects if one in selection.members]
+        if self.context.priorities < 2 or self.info.settings.lower_priority_percent:
+            return partitions
+        with_jobs = (one for one in self.context.offering if one.at_hand and one in selection.members)
+        highest = max((one.priority for one in (*partitions, *with_jobs)), default=0)
+        return [one for one in partitions if one.priority == highest]
+
+    def _give_suspects(self, partition: QueuePartition, request: WorkerRequest, delivery: Delivery) -> bool:
+        """Add a partition's suspects to a delivery. Return whether one of them is in its last delivery."""
+        suspects, has_last = self.context.suspects, False
+        while delivery.jobs_left and (entry := partition.next_suspect()) and suspects.admits(request, entry):
+            is_last = suspects.is_last(entry)
+            if not request.is_batch:
+                if not (is_last and request.is_busy):
+                    partition.give(entry, delivery)
+                delivery.jobs_left, delivery.is_suspect = 0, is_last
+            elif not partition.give(entry, delivery):
+                break
+            has_last |= is_last
+        return has_last
 
     def _assign_priorities(self) -> None:
         """Apply the priorities to the partitions, if the settings or the partitions have changed."""
@@ -565,9 +601,7 @@ class Queue:
     def _new_delivery(self, call: WorkerCall, max_jobs: int) -> Delivery:
         request = call.request
         lease = Lease(self._coordinator.new_number(), request.worker, self._lease_ms(call))
-        delivery = Delivery(lease, max_jobs, request.max_bytes)
-        delivery.is_busy = request.is_busy
-        return delivery
+        return Delivery(lease, max_jobs, request.max_bytes)
 
     def _deliver(self, selection: Selection, call: WorkerCall, delivery: Delivery) -> bool:
         """Answer a call, unless the delivery has nothing for it. Return whether it was answered."""
@@ -600,7 +634,8 @@ class Queue:
         """End a watch for each job that no call takes, and more if the job stays: those workers may be frozen."""
         for selection in list(self._watched):
             jobs = sum(one.at_hand for one in self.context.offering if one in selection.members)
-            if jobs and not selection.waiting:
+            suspects = sum(len(one.suspects) for one in self.context.offering_suspects if one in selection.members)
+            if jobs := suspects + (0 if selection.waiting else jobs):
                 self._wake(selection, jobs)
             else:
                 selection.woken = 0
@@ -620,6 +655,7 @@ class Queue:
         """Forget idle workers and selections, and allow refused parcels to be sent again."""
         now_ms = self._coordinator.now_ms
         self.workers = {worker: seen_ms for worker, seen_ms in self.workers.items() if now_ms - seen_ms < IDLE_MS}
+        self.context.suspects.forget_all_but(self.workers)
         if members := self.priorities.members:
             for worker in members.keys() - self.workers.keys() - {call.request.worker for call in self.waiting_calls()}:
                 del members[worker]
@@ -643,24 +679,20 @@ class Queue:
     # ---- dead letters
 
     def parcels_to_send(self) -> list[ParcelOrder]:
-        """Return the parcels to publish next. One whose dead-letter topic was recreated is readdressed."""
+        """Return the parcels to publish next. One whose dead-letter topic is newer than it is readdressed."""
         context, image, orders = self.context, self._coordinator.image, []
-        name = self.info.settings.dead_letter_topic
         while context.unsent and self._sending < SENDING_PARCELS and self._coordinator.changes < 3 * STEP_CHANGES:
             parcel = next(iter(context.unsent))
-            if not name:
-                context.dropped += parcel.entries
-                parcel.source.finish(parcel)
-            elif parcel.target_id in image.topics:
-                del context.unsent[parcel]
-                self._sending += 1
-                orders.append(self._order(parcel))
-            elif name in image.topic_ids:
+            target = context.letter_topic(parcel.source.topic_id)
+            # If the queue names no topic any more, its letters leave the former one, which may be refusing them.
+            may_stay = self.info.settings.dead_letter_topic or (target and target.topic_id == parcel.target_id)
+            is_addressed = bool(may_stay) and parcel.target_id in image.topics
+            if target is not None and not is_addressed:
                 parcel.source.repack(parcel)
-            else:
-                del context.unsent[parcel]
-                error = PenstockError(Reason.UNKNOWN_TOPIC, f"no topic is named {name!r}", {"topic": name})
-                self._refuse(parcel, error)
+                continue
+            del context.unsent[parcel]
+            self._sending += 1
+            orders.append(self._order(parcel)._replace(is_addressed=is_addressed))
         return orders
 
     def _order(self, parcel: Parcel) -> ParcelOrder:
@@ -669,13 +701,19 @@ class Queue:
         name = self._coordinator.image.topics[source.topic_id].name
         origin = LetterOrigin(self.info.name, name, self.topics[name].source, source.index)
         entries = sorted(parcel.entries, key=lambda entry: entry.offset)
-        jobs = [DyingJob(one.offset, one.deliveries, one.reason, source.content_of(one.offset)) for one in entries]
+        jobs = [
+            DyingJob(one.offset, one.deliveries + one.lost, one.reason, source.content_of(one.offset), one.letter)
+            for one in entries
+        ]
         return ParcelOrder(parcel, self.info, origin, jobs)
 
-    def on_parcel(self, parcel: Parcel, error: PenstockError | None) -> None:
-        """The letters of a parcel are committed, or were refused."""
-        self._sending -= 1
+    def on_parcel(self, order: ParcelOrder, error: PenstockError | None) -> None:
+        """The letters of a parcel are committed or were refused, or their topic was created."""
+        self._sending, parcel = self._sending - 1, order.parcel
         if parcel not in self.context.parcels:
+            return
+        if error is None and not order.is_addressed:
+            self.context.unsent[parcel] = None
             return
         parcel.is_oversized = error is not None and error.reason is Reason.RECORD_TOO_LARGE
         if parcel.is_oversized and len(parcel.entries) > 1:  # no repetition would fit either (rule 54)

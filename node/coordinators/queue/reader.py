@@ -14,7 +14,7 @@ Loop thread only.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from enum import Enum, auto
 
 from penstock.internal.v1 import queues_pb2 as pb
@@ -26,6 +26,8 @@ from penstock.node.partitions.batch_formats import AT_ONCE_BYTES
 from penstock.node.process.shared_slots import SharedSlots
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.protocol.transcoding import PIECE_RECORDS
 
 KEPT_RECORDS = 20_000
@@ -71,10 +73,11 @@ class QueueSourceReader:
 
     async def read(self, read: QueueRead) -> ReadResult:
         """Make a read that the queue's `ReadPlanner` has planned."""
+        topic_id, partition, offset = read.letter or (read.partition.topic_id, read.partition.index, read.offset)
         request = pb.QueueReadRequest(
-            topic_id=read.partition.topic_id,
-            partition=read.partition.index,
-            offset=read.offset,
+            topic_id=topic_id,
+            partition=partition,
+            offset=offset,
             last_fetched_epoch=None if read.last_epoch == NO_EPOCH else read.last_epoch,
             max_bytes=read.max_bytes,
             wait_ms=read.wait_ms,
@@ -95,6 +98,24 @@ class QueueSourceReader:
         request = pb.QueueReadRequest(topic_id=topic_id, partition=partition, offset=offset, max_bytes=RECORDS_BYTES)
         request.while_restoring = restoring
         return await self._read_backlog(request)
+
+    async def records_at(self, topic_id: bytes, partition: int, offsets: Collection[int]) -> dict[int, JobContent]:
+        """Return the records at these offsets, as far as the log has them."""
+        contents: dict[int, JobContent] = {}
+        missing = sorted(offsets)
+        while missing:
+            try:
+                result = await self.records(topic_id, partition, missing[0])
+            except PenstockError as error:
+                if error.reason is not Reason.OFFSET_ABOVE_END:
+                    raise
+                break
+            read_up_to = max(result.next_offset, result.log_start_offset)
+            if read_up_to <= missing[0]:
+                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the record of a dead letter cannot be read yet")
+            contents |= {content.offset: content for content in result.contents if content.offset in offsets}
+            missing = [offset for offset in missing if offset >= read_up_to]
+        return contents
 
     async def _read_tail(self, request: pb.QueueReadRequest) -> ReadResult:
         request.is_strict = True  # the leader sends no batch above `max_bytes`

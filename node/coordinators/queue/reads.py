@@ -14,7 +14,9 @@ from enum import Enum
 from typing import NamedTuple
 
 from penstock.node.coordinators.queue.contents import JobContent
-from penstock.node.coordinators.queue.partition import CACHED_BYTES, NO_EPOCH, QueueContext, QueuePartition
+from penstock.node.coordinators.queue.letters import LetterPlace, content_in
+from penstock.node.coordinators.queue.partition import CACHED_BYTES, NO_EPOCH, QueuePartition
+from penstock.node.coordinators.queue.state import QueueContext
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -63,6 +65,8 @@ class QueueRead(NamedTuple):
     """Only a backlog read may return a batch that is larger than `max_bytes`, or that expands a lot."""
     peeks: bool = False  # asks for the append time of the first batch
     priority: int = 0  # the partition's when a backlog read began
+    letter: LetterPlace | None = None
+    """If set, the read is not of the partition but of its dead letters, from this one on."""
 
 
 class ReadResult(NamedTuple):
@@ -231,7 +235,7 @@ class ReadPlanner:
         """Whether to read open records again, because their contents are not in the cache."""
         if partition.first_lacking() is None or self._is_reading(partition, ReadKind.AGAIN):
             return False
-        return partition.at_hand - len(partition.ahead) < READY_JOBS
+        return partition.at_hand + len(partition.suspects) - len(partition.ahead) < READY_JOBS
 
     def _of_backlog(self, partition: QueuePartition) -> QueueRead | None:
         """Return a backlog read: of open records that are not in the cache, or else of new ones."""
@@ -241,6 +245,7 @@ class ReadPlanner:
             entry = partition.entries[offset]  # if it was delayed, its neighbours are rarely due too
             size = min(BACKLOG_BYTES, 1 + len(partition.lacking) * entry.size) if entry.due_ms else BACKLOG_BYTES
             read = QueueRead(partition, partition.generation, ReadKind.AGAIN, offset, NO_EPOCH, size)
+            read = read._replace(letter=partition.letter_to_read(entry))
         elif partition.ahead_bytes < AHEAD_BYTES and not self._is_reading(partition, ReadKind.AHEAD):
             read = self._following(partition, ReadKind.AHEAD, BACKLOG_BYTES, 0)
         else:
@@ -280,6 +285,9 @@ class ReadPlanner:
         queue.to_plan[partition] = None
         if read.generation != partition.generation:
             return
+        if read.letter is not None:
+            self._on_letters(read, read.letter, result)
+            return
         if isinstance(result, PenstockError):
             self._on_error(partition, result)
             return
@@ -288,6 +296,37 @@ class ReadPlanner:
             partition.end_offset = result.end_offset
         partition.on_log_start(result.log_start_offset)
         self._take(read, result)
+
+    def _on_letters(self, read: QueueRead, first: LetterPlace, result: ReadResult | PenstockError) -> None:
+        """Take the contents of retried jobs from their dead letters. Those of other partitions lie in between."""
+        partition, queue = read.partition, self._queue
+        if first.topic_id not in queue.coordinator.image.topics:
+            partition.discard_without_letters(lambda letter: letter.topic_id == first.topic_id)
+            return
+        if isinstance(result, PenstockError):
+            if result.reason is Reason.OFFSET_ABOVE_END:  # an unclean election has taken it
+                partition.discard_without_letters(lambda letter: letter[:2] == first[:2] and letter >= first)
+            else:
+                partition.error, self._failed[partition] = result, None
+            return
+        found = self._fitting(read, result)
+        readable: set[int] = set()
+        for letter in found.contents:
+            entry = queue.by_letter.get(first._replace(offset=letter.offset))
+            if entry is not None and (content := content_in(letter, entry.partition.index, entry.offset)) is not None:
+                readable.add(letter.offset)
+                is_wanted = entry.partition in self.active and queue.coordinator.has_spare_cache
+                if (is_wanted or entry.partition is partition) and entry.partition.letter_to_read(entry):
+                    entry.partition.cache(entry, content)
+
+        def is_missing(letter: LetterPlace) -> bool:
+            was_read = first.offset <= letter.offset < found.next_offset and letter.offset not in readable
+            return letter[:2] == first[:2] and (was_read or letter.offset < found.log_start_offset)
+
+        partition.discard_without_letters(is_missing)
+        self.missed.discard(partition.priority)
+        if found.next_offset < 0 and not is_missing(first):  # it returned no batch: try again at the next tick
+            self._failed[partition] = None
 
     def _take(self, read: QueueRead, result: ReadResult) -> None:
         partition = read.partition

@@ -13,13 +13,17 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.coordinators.queue.letters import LetterPlace
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, Parcel, QueuePartition
+from penstock.node.coordinators.queue.partition import LOG_START, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
+from penstock.node.coordinators.queue.state import Entry, Lease, Parcel
 from penstock.raft.metadata.image import MetadataImage
 
-_Alike: TypeAlias = tuple[int, bool, bool, int, int, bool, Lease | None, Parcel | None, str]
+_Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, bool, str, TopicPartition | None]
+_Alike: TypeAlias = tuple[int, Lease | None, Parcel | None, _Troubles]
 """The state by which entries are grouped in a record, so that it is written once for each group."""
+_NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, False, "", None)
 
 
 def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
@@ -51,37 +55,46 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
         if entry is None:
             gone.append(offset)
         else:
-            history = entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms, entry.backoff_ms
-            by_state.setdefault((*history, entry.is_dated, entry.lease, entry.parcel, entry.reason), []).append(entry)
+            troubles = (
+                entry.has_expired,
+                entry.is_suspect,
+                entry.lost,
+                entry.limit,
+                entry.due_ms,
+                entry.backoff_ms,
+                entry.is_dated,
+                entry.reason,
+                None if entry.letter is None else entry.letter[:2],
+            )
+            by_state.setdefault((entry.deliveries, entry.lease, entry.parcel, troubles), []).append(entry)
     written.gone.extend(gone)
     is_ordered, add_group = partition.queue.info.settings.ordered, written.entries.add
-    for (
-        deliveries,
-        has_expired,
-        is_suspect,
-        due_ms,
-        backoff_ms,
-        dated,
-        lease,
-        parcel,
-        reason,
-    ), entries in by_state.items():
+    for (deliveries, lease, parcel, troubles), entries in by_state.items():
         group = add_group(deliveries=deliveries)
-        if has_expired or is_suspect or due_ms or reason:  # most jobs have none of these, and each field takes time
-            group.has_expired, group.suspect, group.due_ms, group.reason = has_expired, is_suspect, due_ms, reason
+        if troubles != _NO_TROUBLES:  # most jobs have none, and each field takes time
+            _write_troubles(entries, group)
         group.offsets.extend([entry.offset for entry in entries])
         group.sizes.extend([entry.size for entry in entries])
         group.append_times_ms.extend([entry.append_time_ms for entry in entries])
         if is_ordered:
             group.key_hashes.extend([entry.key_hash for entry in entries])
-        if backoff_ms:
-            group.backoff_ms, group.is_dated = backoff_ms, dated
         if lease is not None:
             stored = group.lease
             stored.number, stored.worker, stored.duration_ms = lease
         if parcel is not None:
             group.parcel.number, group.parcel.topic_id = parcel.number, parcel.target_id
             group.parcel.partition = parcel.target_partition
+
+
+def _write_troubles(entries: list[Entry], group: pb.QueueLogEntries) -> None:
+    entry = entries[0]
+    group.has_expired, group.due_ms, group.reason = entry.has_expired, entry.due_ms, entry.reason
+    group.suspect, group.lost_deliveries, group.suspect_limit = entry.is_suspect, entry.lost, entry.limit
+    if entry.backoff_ms:
+        group.backoff_ms, group.is_dated = entry.backoff_ms, entry.is_dated
+    if entry.letter is not None:
+        group.letters.topic_id, group.letters.partition = entry.letter[:2]
+        group.letters.offsets.extend([one.letter.offset for one in entries if one.letter is not None])
 
 
 # ---- replaying
@@ -100,6 +113,10 @@ class SharedEntryState(NamedTuple):
     reason: str
     backoff: tuple[int, bool]
     """The length of the back-off, and whether the wall time was known when it began (`Entry.is_dated`)."""
+    lost: int
+    limit: int
+    letter: LetterPlace | None = None
+    """The only part that entries do not share."""
 
 
 @dataclass(slots=True)
@@ -193,10 +210,16 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
             (parcel.number, parcel.topic_id, parcel.partition) if parcel.number else None,
             group.reason,
             (group.backoff_ms, group.is_dated),
+            group.lost_deliveries,
+            group.suspect_limit,
         )
         hashes = group.key_hashes or [0] * len(group.offsets)
         for offset, *size_hash_time in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
             stored.entries[offset] = (size_hash_time[0], size_hash_time[1], size_hash_time[2], state)
+        letters = group.letters
+        for offset, letter_offset in zip(group.offsets, letters.offsets, strict=False):
+            letter = LetterPlace(letters.topic_id, letters.partition, letter_offset)
+            stored.entries[offset] = (*stored.entries[offset][:3], state._replace(letter=letter))
 
 
 LOADED_ENTRIES = 5_000
@@ -250,7 +273,8 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
         size, hashed, append_time_ms, state = stored.entries.pop(offset)
         entry = Entry(partition, offset, size, hashed, append_time_ms)
         entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms = state[:4]
-        entry.lease, address, entry.reason, (entry.backoff_ms, entry.is_dated) = state[4:]
+        entry.lease, address, entry.reason, (entry.backoff_ms, entry.is_dated) = state[4:8]
+        entry.lost, entry.limit, entry.letter = state[8:]
         if address is not None:
             if address[0] not in parcels:
                 parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])

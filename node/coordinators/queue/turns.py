@@ -4,7 +4,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from penstock.node.coordinators.queue.partition import Delivery, QueuePartition
+from penstock.node.coordinators.queue.partition import QueuePartition
+from penstock.node.coordinators.queue.state import Delivery
 
 _GIVE_AGAIN = partial(QueuePartition.give_ready, least_deliveries=1)
 

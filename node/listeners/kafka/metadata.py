@@ -36,6 +36,7 @@ from penstock.node.listeners.kafka.startup_gate import (
 )
 from penstock.node.listeners.kafka.wire import WriteBuffer, put_ccount, put_count
 from penstock.node.partitions.batch_formats import allow_kafka_batches, takes_kafka_batches
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS, topic_name_problem
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
@@ -120,9 +121,12 @@ class TopicEncodingCache:
                     return
 
     def topics(self, image: MetadataImage, version: int, permissions: RequestPermissions) -> dict[str, bytes]:
-        """Return the topics that the client may see, sorted by name. Call it after `prepare`, without an `await`."""
+        """Return the topics that the client may see, sorted by name. Call it after `prepare`, without an `await`.
+
+        Clients match their patterns against these, and must not get a record again as a queue's dead letter.
+        """
         self._follow(image)
-        visible = [name for name in sorted(image.topic_ids) if permissions.may(TOPIC, name)]
+        visible = [name for name in sorted(image.topic_ids) if permissions.may(TOPIC, name) and not origin_topic(name)]
         return {name: self._encoded(image.topics[image.topic_ids[name]], version) for name in visible}
 
     def _follow(self, image: MetadataImage) -> None:

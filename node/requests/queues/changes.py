@@ -16,8 +16,10 @@ from penstock.node.guard.access.audit import MAX_USER_DETAILS, note_settings
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
+from penstock.node.requests.queues.letter_topics import delete_letter_topics
 from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
 from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
+from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import QUEUE_LEVEL, check_level, level_of
@@ -91,7 +93,7 @@ class QueueChanges:
         await self._coordinators.ensure_topic(timeout_s)
 
     async def ensure(self, name: str, settings: QueueSettings, timeout_s: float) -> QueueInfo:
-        """Return a queue. If it does not exist, it is created with these settings, which have no dead-letter topic."""
+        """Return a queue. If it does not exist, it is created with these settings, which name no dead-letter topic."""
         deadline_s = loop_s() + timeout_s
         while (info := self._view.image.queues.get(name)) is None:
             async with self._creating.setdefault(name, asyncio.Lock()):
@@ -175,12 +177,15 @@ class QueueChanges:
                 raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
     async def delete(self, name: str, timeout_s: float, *, force: bool, validate_only: bool) -> None:
-        """Delete a queue. Raises UNKNOWN_QUEUE, and without `force` QUEUE_IN_USE."""
+        """Delete a queue and its default dead-letter topics. Raises UNKNOWN_QUEUE, and without `force` QUEUE_IN_USE."""
         deadline_s, queue_id = loop_s() + timeout_s, self._router.info(name).queue_id
         if not force:
             await self._router.call(CHECK_UNUSED, v1.DeleteQueueRequest(queue=name), timeout_s)
         while not validate_only and (info := self._view.image.queues.get(name)) and info.queue_id == queue_id:
             await self._submit(metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, delete=True), deadline_s)
+        if not validate_only and name not in (image := self._view.image).queues:
+            own = [topic_id for topic, topic_id in image.topic_ids.items() if is_default_of(name, topic)]
+            await delete_letter_topics(self._controller, own, deadline_s)
 
     def _checked(
         self, settings: QueueSettings, old_settings: QueueSettings, caller: CallerPermissions

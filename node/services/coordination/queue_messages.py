@@ -30,7 +30,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import TABLE_SIZE, varint
 from penstock.protocol.tuples import new
-from penstock.raft.metadata.queues import QueueSettings
 from penstock.v1 import queue_service_pb2 as pb
 
 RECEIPT = struct.Struct(f">Q16sI{NUMBER.size}sq")
@@ -42,6 +41,7 @@ LONGEST_WAIT_MS = 45_000
 _JOBS, _RECEIPT, _DELIVERIES = b"\x0a", b"\x52" + varint(RECEIPT.size), b"\x58"
 _RESULTS = b"\x12"  # the tag of TakeResponse.results, which are packed, and each below 128
 _FIRST = _DELIVERIES + varint(1)
+_LOST = b"\x60"  # the tag of Job.lost_deliveries
 _OFFSET_BYTES = 8
 ENCODINGS_KEPT = 1_024
 """The size of the caches of fields that most responses have in common."""
@@ -123,13 +123,14 @@ def take_response(
     names: Mapping[bytes, str],
     *,
     as_text: bool,
-    settings: QueueSettings | None = None,
+    max_deliveries: int = 0,
+    has_dead_letters: bool = False,
 ) -> bytes:
     """Return a serialized TakeResponse. Jobs are encoded by hand, as the records of Subscribe are, and as fast."""
     parts: list[bytes] = []
     current, stamp_ms, offset_high_bits = None, None, -1
     partition_fields = time_field = receipt = offset_end = b""
-    for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _ in response.jobs:  # keep it short
+    for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _, lost in response.jobs:
         if (topic_id, partition) != current:
             current = topic_id, partition
             partition_fields = _partition_fields(names[topic_id], partition)
@@ -151,14 +152,15 @@ def take_response(
             body += length_delimited(VALUE_TEXT if as_text and is_text(value) else VALUE, value)
         if headers:
             body += encode_headers(headers, as_text=as_text)
-        end = (
-            receipt + offset.to_bytes(_OFFSET_BYTES) + (_FIRST if deliveries == 1 else _DELIVERIES + varint(deliveries))
+        counts = (
+            _FIRST if deliveries == 1 else _DELIVERIES + varint(deliveries) + (_LOST + varint(lost) if lost else b"")
         )
+        end = receipt + offset.to_bytes(_OFFSET_BYTES) + counts
         size = len(body) + len(end)
         parts += (_JOBS, VARINTS[size] if size < TABLE_SIZE else varint(size), body, end)
     if response.results:
         parts.append(length_delimited(_RESULTS, bytes(response.results)))
-    limit = (0, False) if settings is None else (settings.max_deliveries, bool(settings.dead_letter_topic))
+    limit = max_deliveries, has_dead_letters
     parts.append(
         _other_fields(queue_id, response.lease_ms, response.waited_ms, response.is_suspect, response.can_watch, limit)
     )

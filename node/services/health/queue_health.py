@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
-from penstock.node.coordinators.queue.partition import MAX_DYING, Total
 from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.coordinators.queue.state import MAX_DYING, Total
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
@@ -37,6 +37,7 @@ _OF_THE_REST = {
     "QUEUE_CANNOT_WRITE": "coordinators of queues that cannot write their state",
     "QUEUE_CANNOT_READ": "queues that cannot read some partition",
     "DEAD_LETTERS_REFUSED": "queues whose dead letters are refused",
+    "JOBS_GIVEN_UP": "queues with dead letters",
     "QUEUE_WAITS_FOR_CLOCK": "queues whose delayed jobs wait for a clock",
     "QUEUE_READS_COMPACTED": "queues that read compacted topics",
     "JOBS_VANISHED": "queues with jobs that were deleted before they were settled",
@@ -94,6 +95,8 @@ class QueueHealthMonitor:
                 conditions.append(_cannot_write(queues, write_error))
             for queue in queues:
                 conditions += self._of_vanished(queue, is_loaded=core not in self._former.cores)
+                if dead := queue.letter_counts.by_partition.total():
+                    conditions.append(_about(queue, "JOBS_GIVEN_UP", f"has given up {_counted(dead, 'job')}"))
                 if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
                     conditions += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
                     # Each warning is a reason and a text.
@@ -163,7 +166,7 @@ class QueueHealthMonitor:
         """Yield NAMED_QUEUES conditions per reason, and a summary. `unreported_ms`: how long they had lasted."""
         for reason, things in _OF_THE_REST.items():
             with_reason = [condition for condition in conditions if condition.reason == reason]
-            unreported_ms = 0 if reason == "JOBS_VANISHED" else self._patience_ms
+            unreported_ms = 0 if reason in {"JOBS_VANISHED", "JOBS_GIVEN_UP"} else self._patience_ms
             for condition in heapq.nsmallest(NAMED_QUEUES, with_reason, key=attrgetter("queue")):
                 yield condition._replace(unreported_ms=unreported_ms)
             if len(with_reason) > NAMED_QUEUES:

@@ -565,6 +565,11 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "a waiting job is deleted when a later record has its key; no worker gets it, and it has no dead letter",
         "if each job must be done: `penstock topic alter TOPIC --config cleanup_policy=delete`",
     ),
+    "JOBS_GIVEN_UP": ConditionText(
+        "no worker gets these jobs until they are retried",
+        "`penstock queue describe {queue}` names the topics of their dead letters, which say why. Remove the cause, "
+        "and run `penstock queue retry {queue}`. To drop the jobs instead, trim those topics",
+    ),
     "JOBS_VANISHED": ConditionText(
         "no worker gets these jobs, and they have no dead letters",
         "run more workers, or keep records longer with `penstock topic alter TOPIC --config retention_ms=MS`. If "

@@ -33,9 +33,9 @@ class _SettlementActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Sett
     """refused"""
     SETTLEMENT_ACTION_DONE: _SettlementAction.ValueType  # 1
     SETTLEMENT_ACTION_AGAIN: _SettlementAction.ValueType  # 2
-    """after `delay`; if this was the last delivery, the job is given up"""
+    """after `delay`; if this was the last attempt, the job is given up"""
     SETTLEMENT_ACTION_GIVE_UP: _SettlementAction.ValueType  # 3
-    """it goes to the dead-letter topic"""
+    """it becomes a dead letter"""
     SETTLEMENT_ACTION_EXTEND: _SettlementAction.ValueType  # 4
     """after OK, the worker holds the job until the time of sending plus the lease"""
     SETTLEMENT_ACTION_UNTOUCHED: _SettlementAction.ValueType  # 5
@@ -47,9 +47,9 @@ SETTLEMENT_ACTION_UNSPECIFIED: SettlementAction.ValueType  # 0
 """refused"""
 SETTLEMENT_ACTION_DONE: SettlementAction.ValueType  # 1
 SETTLEMENT_ACTION_AGAIN: SettlementAction.ValueType  # 2
-"""after `delay`; if this was the last delivery, the job is given up"""
+"""after `delay`; if this was the last attempt, the job is given up"""
 SETTLEMENT_ACTION_GIVE_UP: SettlementAction.ValueType  # 3
-"""it goes to the dead-letter topic"""
+"""it becomes a dead letter"""
 SETTLEMENT_ACTION_EXTEND: SettlementAction.ValueType  # 4
 """after OK, the worker holds the job until the time of sending plus the lease"""
 SETTLEMENT_ACTION_UNTOUCHED: SettlementAction.ValueType  # 5
@@ -122,6 +122,8 @@ class TakeRequest(_message.Message):
     BUSY_FIELD_NUMBER: _builtins.int
     TIMEOUT_FIELD_NUMBER: _builtins.int
     WATCH_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
+    NEEDS_MORE_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     """1 to 249 characters; no consumer group may have this name"""
     worker: _builtins.str
@@ -135,12 +137,18 @@ class TakeRequest(_message.Message):
     means whichever queue has the name.
     """
     busy: _builtins.bool
-    """Set if the worker is running other jobs, and so wants no suspect (a job that may crash its worker). If a suspect is
-    next, the response has no jobs, and `suspect` is set.
+    """Set if the worker is running other jobs, and so wants no job that must run alone. If such a job is next, the
+    response has no jobs, and `suspect` is set.
     """
     watch: _builtins.bool
     """Lease nothing, and answer when there may be jobs to take or when `wait` is over. Set it only after an answer with
     `can_watch`, since a node before 0.21 ignores it.
+    """
+    batch: _builtins.bool
+    """Set if the worker does the jobs of one or several responses together. It then gets suspects in batches too."""
+    needs_more: _builtins.bool
+    """With `batch`: the worker cannot begin without more jobs, and its leases will run out. It gets any suspects. If it
+    then dies, all that are in their last delivery are given up.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -181,10 +189,12 @@ class TakeRequest(_message.Message):
         busy: _builtins.bool = ...,
         timeout: _duration_pb2.Duration | None = ...,
         watch: _builtins.bool = ...,
+        batch: _builtins.bool = ...,
+        needs_more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "timeout", b"timeout", "wait", b"wait"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "lease", b"lease", "max_jobs", b"max_jobs", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "text", b"text", "timeout", b"timeout", "topics", b"topics", "wait", b"wait", "watch", b"watch", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "busy", b"busy", "lease", b"lease", "max_jobs", b"max_jobs", "needs_more", b"needs_more", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "text", b"text", "timeout", b"timeout", "topics", b"topics", "wait", b"wait", "watch", b"watch", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -204,14 +214,15 @@ class TakeResponse(_message.Message):
     HAS_DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
     CAN_WATCH_FIELD_NUMBER: _builtins.int
     suspect: _builtins.bool
-    """The only job in this response may have crashed workers before: run it alone. If there is no job, such a job is
-    next: take it with `busy` false.
+    """The only job in this response may have crashed workers before, and is given up if its lease runs out: run it alone.
+    If there is no job, such a job is next: take it with `busy` false. A `batch` never gets this.
     """
     queue_id: _builtins.int
     """for later calls; a queue that is created again has another id"""
     max_deliveries: _builtins.int
-    """the queue's setting: the delivery with this number is the last. 0: an older node"""
+    """the queue's setting; see Job.lost_deliveries. 0: an older node"""
     has_dead_letter_topic: _builtins.bool
+    """false: a job that is given up may be dropped, since a node is older than 0.22"""
     can_watch: _builtins.bool
     """this node and the coordinator know TakeRequest.watch"""
     @_builtins.property
@@ -266,6 +277,7 @@ class Job(_message.Message):
     HEADERS_FIELD_NUMBER: _builtins.int
     RECEIPT_FIELD_NUMBER: _builtins.int
     DELIVERIES_FIELD_NUMBER: _builtins.int
+    LOST_DELIVERIES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     partition: _builtins.int
     offset: _builtins.int
@@ -278,6 +290,10 @@ class Job(_message.Message):
     """names this delivery in a Settlement"""
     deliveries: _builtins.int
     """1: this is the first"""
+    lost_deliveries: _builtins.int
+    """How many of these have ended without a settlement. The others are the job's attempts, and AGAIN gives it up at
+    max_deliveries of them.
+    """
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """absent: the record has none"""
@@ -298,10 +314,11 @@ class Job(_message.Message):
         headers: _abc.Iterable[_consumer_service_pb2.SubscribedHeader] | None = ...,
         receipt: _builtins.bytes = ...,
         deliveries: _builtins.int = ...,
+        lost_deliveries: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "time", b"time", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "deliveries", b"deliveries", "headers", b"headers", "key", b"key", "key_text", b"key_text", "offset", b"offset", "partition", b"partition", "receipt", b"receipt", "time", b"time", "topic", b"topic", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "deliveries", b"deliveries", "headers", b"headers", "key", b"key", "key_text", b"key_text", "lost_deliveries", b"lost_deliveries", "offset", b"offset", "partition", b"partition", "receipt", b"receipt", "time", b"time", "topic", b"topic", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -490,7 +507,9 @@ class QueueSettings(_message.Message):
     max_deliveries: _builtins.int
     """1 to 10000; default: 5"""
     dead_letter_topic: _builtins.str
-    """It must exist, and neither be compacted nor check schemas. Empty: jobs that are given up are counted and logged."""
+    """It must exist, and neither be compacted nor check schemas. Empty: the cluster creates QUEUE.__dead__.TOPIC for each
+    topic that has a dead letter.
+    """
     ordered: _builtins.bool
     """A job waits until those before it in its partition with the same key are settled. It cannot be altered."""
     start: Global___QueueStart.ValueType
@@ -745,6 +764,7 @@ class QueueCounts(_message.Message):
     DELAYED_FIELD_NUMBER: _builtins.int
     LEASED_FIELD_NUMBER: _builtins.int
     DYING_FIELD_NUMBER: _builtins.int
+    DEAD_FIELD_NUMBER: _builtins.int
     OPEN_FIELD_NUMBER: _builtins.int
     OLDEST_AGE_FIELD_NUMBER: _builtins.int
     DONE_FIELD_NUMBER: _builtins.int
@@ -761,6 +781,8 @@ class QueueCounts(_message.Message):
     leased: _builtins.int
     dying: _builtins.int
     """given up, and their dead letters are not written yet"""
+    dead: _builtins.int
+    """dead letters that were neither retried nor dropped, a few seconds ago"""
     open: _builtins.int
     """what counts towards max_open"""
     done: _builtins.int
@@ -783,6 +805,7 @@ class QueueCounts(_message.Message):
         delayed: _builtins.int = ...,
         leased: _builtins.int = ...,
         dying: _builtins.int = ...,
+        dead: _builtins.int = ...,
         open: _builtins.int = ...,
         oldest_age: _duration_pb2.Duration | None = ...,
         done: _builtins.int = ...,
@@ -793,7 +816,7 @@ class QueueCounts(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["oldest_age", b"oldest_age"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delayed", b"delayed", "done", b"done", "dying", b"dying", "expired", b"expired", "given_up", b"given_up", "leased", b"leased", "oldest_age", b"oldest_age", "open", b"open", "purged", b"purged", "put_back", b"put_back", "vanished", b"vanished", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead", b"dead", "delayed", b"delayed", "done", b"done", "dying", b"dying", "expired", b"expired", "given_up", b"given_up", "leased", b"leased", "oldest_age", b"oldest_age", "open", b"open", "purged", b"purged", "put_back", b"put_back", "vanished", b"vanished", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1364,7 +1387,7 @@ class RetryJobsResponse(_message.Message):
     MORE_FIELD_NUMBER: _builtins.int
     retried: _builtins.int
     skipped: _builtins.int
-    """retried, dropped or reset already, purged, or deleted from their topic"""
+    """retried, dropped or reset already, or purged"""
     more: _builtins.bool
     """letters are left: because of max_jobs, the deadline, or the queue's max_open"""
     def __init__(
@@ -1608,7 +1631,7 @@ class QueueStatePage(_message.Message):
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueuePartitionState]: ...
     @_builtins.property
     def retried(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueOffset]:
-        """in the dead-letter topic: the letters below were retried"""
+        """in the dead-letter topics: the letters below were retried"""
 
     def __init__(
         self,
@@ -1678,7 +1701,7 @@ Global___QueuePartitionState: _TypeAlias = QueuePartitionState  # noqa: Y015
 
 @_typing.final
 class RetiredLetters(_message.Message):
-    """Marks that a record's dead letters below an offset of the dead-letter topic can no longer be retried."""
+    """Marks that a record's dead letters below an offset of their topic can no longer be retried."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1719,6 +1742,7 @@ class OpenJob(_message.Message):
     KEY_HASH_FIELD_NUMBER: _builtins.int
     APPEND_TIME_MS_FIELD_NUMBER: _builtins.int
     GIVE_UP_REASON_FIELD_NUMBER: _builtins.int
+    LETTER_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     size: _builtins.int
     deliveries: _builtins.int
@@ -1729,6 +1753,10 @@ class OpenJob(_message.Message):
     append_time_ms: _builtins.int
     give_up_reason: _builtins.str
     """set: its dead letter is not written yet"""
+    @_builtins.property
+    def letter(self) -> Global___LetterPosition:
+        """set: a retry has opened it by this dead letter, so it does not need its record"""
+
     def __init__(
         self,
         *,
@@ -1739,13 +1767,38 @@ class OpenJob(_message.Message):
         key_hash: _builtins.int = ...,
         append_time_ms: _builtins.int = ...,
         give_up_reason: _builtins.str | None = ...,
+        letter: Global___LetterPosition | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_give_up_reason", b"_give_up_reason", "give_up_reason", b"give_up_reason"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_give_up_reason", b"_give_up_reason", "give_up_reason", b"give_up_reason", "letter", b"letter"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_give_up_reason", b"_give_up_reason", "append_time_ms", b"append_time_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "give_up_reason", b"give_up_reason", "key_hash", b"key_hash", "offset", b"offset", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_give_up_reason", b"_give_up_reason", "append_time_ms", b"append_time_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "give_up_reason", b"give_up_reason", "key_hash", b"key_hash", "letter", b"letter", "offset", b"offset", "size", b"size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__give_up_reason: _TypeAlias = _typing.Literal["give_up_reason"]  # noqa: Y015
     _WhichOneofArgType__give_up_reason: _TypeAlias = _typing.Literal["_give_up_reason", b"_give_up_reason"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__give_up_reason) -> _WhichOneofReturnType__give_up_reason | None: ...
 
 Global___OpenJob: _TypeAlias = OpenJob  # noqa: Y015
+
+@_typing.final
+class LetterPosition(_message.Message):
+    """A place in the topic that takes the dead letters of a partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    def __init__(
+        self,
+        *,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LetterPosition: _TypeAlias = LetterPosition  # noqa: Y015

@@ -169,8 +169,8 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteQueue(self, request, context):
-        """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
-        the topics.
+        """Deletes a queue, its state and the dead-letter topics that the cluster has created for it, but no other topics. A
+        Take without queue_id creates it again, at the start of the topics.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

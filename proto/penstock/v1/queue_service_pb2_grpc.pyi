@@ -47,8 +47,8 @@ class QueueServiceStub:
     CreateQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.CreateQueueRequest, _queue_service_pb2.CreateQueueResponse]
     AlterQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.AlterQueueRequest, _queue_service_pb2.AlterQueueResponse]
     DeleteQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.DeleteQueueRequest, _queue_service_pb2.DeleteQueueResponse]
-    """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
-    the topics.
+    """Deletes a queue, its state and the dead-letter topics that the cluster has created for it, but no other topics. A
+    Take without queue_id creates it again, at the start of the topics.
     """
     ListQueues: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ListQueuesRequest, _queue_service_pb2.ListQueuesResponse]
     DescribeQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.DescribeQueueRequest, _queue_service_pb2.DescribeQueueResponse]
@@ -96,8 +96,8 @@ class QueueServiceAsyncStub(QueueServiceStub):
     CreateQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.CreateQueueRequest, _queue_service_pb2.CreateQueueResponse]  # type: ignore[assignment]
     AlterQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.AlterQueueRequest, _queue_service_pb2.AlterQueueResponse]  # type: ignore[assignment]
     DeleteQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.DeleteQueueRequest, _queue_service_pb2.DeleteQueueResponse]  # type: ignore[assignment]
-    """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
-    the topics.
+    """Deletes a queue, its state and the dead-letter topics that the cluster has created for it, but no other topics. A
+    Take without queue_id creates it again, at the start of the topics.
     """
     ListQueues: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ListQueuesRequest, _queue_service_pb2.ListQueuesResponse]  # type: ignore[assignment]
     DescribeQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.DescribeQueueRequest, _queue_service_pb2.DescribeQueueResponse]  # type: ignore[assignment]
@@ -184,8 +184,8 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.DeleteQueueRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.DeleteQueueResponse, _abc.Awaitable[_queue_service_pb2.DeleteQueueResponse]]:
-        """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
-        the topics.
+        """Deletes a queue, its state and the dead-letter topics that the cluster has created for it, but no other topics. A
+        Take without queue_id creates it again, at the start of the topics.
         """
 
     @_abc_1.abstractmethod

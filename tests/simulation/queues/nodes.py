@@ -47,6 +47,8 @@ class Node:
             find_offsets=self._find_offsets,
             check_letters=lambda *_: None,
             publish=self._publish,
+            create_letter_topic=self._create_letter_topic,
+            raise_level=self._raise_level,
             cache_bytes=world.options.cache_bytes,
             open_jobs=world.options.open_jobs,
         )
@@ -118,6 +120,15 @@ class Node:
         world = self._world
         await result_of(world.spawn(self._append_letters(self.image.topic_ids[request.topic], request)))
         await world.travel()
+
+    async def _create_letter_topic(self, name):
+        world = self._world
+        await world.travel()
+        world.make_missing_topic(name)
+        await self.await_metadata(world.audit.image.version)
+
+    async def _raise_level(self, _):
+        raise AssertionError("these worlds have the newest feature level")
 
     async def _append_letters(self, topic_id, request):
         await self._world.travel()

@@ -254,6 +254,10 @@ class World:
         topics = {**image.topics, topic_id: TopicInfo(topic_id, name, TopicConfig(), partitions)}
         self._commit(topics=topics, topic_ids={**image.topic_ids, name: topic_id})
 
+    def make_missing_topic(self, name):
+        if name not in self.audit.image.topic_ids:
+            self._make_topic(name, 1)
+
     def _delete_topic(self, name):
         image = self.audit.image
         topics = {topic_id: topic for topic_id, topic in image.topics.items() if topic.name != name}

@@ -68,6 +68,8 @@ class WorkerCall(_message.Message):
     YIELD_MS_FIELD_NUMBER: _builtins.int
     BUSY_FIELD_NUMBER: _builtins.int
     WATCH_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
+    NEEDS_MORE_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     queue_id: _builtins.int
     worker: _builtins.str
@@ -79,6 +81,8 @@ class WorkerCall(_message.Message):
     busy: _builtins.bool
     watch: _builtins.bool
     """with max_jobs 0, so that an older coordinator answers at once"""
+    batch: _builtins.bool
+    needs_more: _builtins.bool
     @_builtins.property
     def settlements(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkerSettlement]: ...
     @_builtins.property
@@ -101,10 +105,12 @@ class WorkerCall(_message.Message):
         yield_ms: _builtins.int | None = ...,
         busy: _builtins.bool = ...,
         watch: _builtins.bool = ...,
+        batch: _builtins.bool = ...,
+        needs_more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms", "yield_ms", b"yield_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms", "busy", b"busy", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_jobs", b"max_jobs", "partitions", b"partitions", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "topic_ids", b"topic_ids", "wait_ms", b"wait_ms", "watch", b"watch", "worker", b"worker", "yield_ms", b"yield_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms", "batch", b"batch", "busy", b"busy", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_jobs", b"max_jobs", "needs_more", b"needs_more", "partitions", b"partitions", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "topic_ids", b"topic_ids", "wait_ms", b"wait_ms", "watch", b"watch", "worker", b"worker", "yield_ms", b"yield_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__yield_ms: _TypeAlias = _typing.Literal["yield_ms"]  # noqa: Y015
     _WhichOneofArgType__yield_ms: _TypeAlias = _typing.Literal["_yield_ms", b"_yield_ms"]  # noqa: Y015
@@ -208,6 +214,7 @@ class LeasedJob(_message.Message):
     HEADERS_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     SIZE_FIELD_NUMBER: _builtins.int
+    LOST_DELIVERIES_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     offset: _builtins.int
@@ -217,6 +224,7 @@ class LeasedJob(_message.Message):
     value: _builtins.bytes
     leader_epoch: _builtins.int
     size: _builtins.int
+    lost_deliveries: _builtins.int
     @_builtins.property
     def headers(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.Header]: ...
     def __init__(
@@ -232,10 +240,11 @@ class LeasedJob(_message.Message):
         headers: _abc.Iterable[_record_pb2.Header] | None = ...,
         leader_epoch: _builtins.int = ...,
         size: _builtins.int = ...,
+        lost_deliveries: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_value", b"_value", "key", b"key", "value", b"value"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_value", b"_value", "deliveries", b"deliveries", "headers", b"headers", "key", b"key", "leader_epoch", b"leader_epoch", "offset", b"offset", "partition", b"partition", "size", b"size", "timestamp_ms", b"timestamp_ms", "topic_id", b"topic_id", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_value", b"_value", "deliveries", b"deliveries", "headers", b"headers", "key", b"key", "leader_epoch", b"leader_epoch", "lost_deliveries", b"lost_deliveries", "offset", b"offset", "partition", b"partition", "size", b"size", "timestamp_ms", b"timestamp_ms", "topic_id", b"topic_id", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -626,7 +635,11 @@ class QueueLogEntries(_message.Message):
     SUSPECT_FIELD_NUMBER: _builtins.int
     BACKOFF_MS_FIELD_NUMBER: _builtins.int
     IS_DATED_FIELD_NUMBER: _builtins.int
+    LOST_DELIVERIES_FIELD_NUMBER: _builtins.int
+    SUSPECT_LIMIT_FIELD_NUMBER: _builtins.int
+    LETTERS_FIELD_NUMBER: _builtins.int
     deliveries: _builtins.int
+    """without the lost ones"""
     has_expired: _builtins.bool
     due_ms: _builtins.int
     reason: _builtins.str
@@ -636,6 +649,9 @@ class QueueLogEntries(_message.Message):
     """the delay with which a worker has put them back; it ends at due_ms"""
     is_dated: _builtins.bool
     """with backoff_ms: due_ms is by a clock that was known to be right"""
+    lost_deliveries: _builtins.int
+    suspect_limit: _builtins.int
+    """see Entry.limit"""
     @_builtins.property
     def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -650,6 +666,8 @@ class QueueLogEntries(_message.Message):
     def lease(self) -> Global___QueueLogLease: ...
     @_builtins.property
     def parcel(self) -> Global___QueueLogParcel: ...
+    @_builtins.property
+    def letters(self) -> Global___QueueLogLetters: ...
     def __init__(
         self,
         *,
@@ -666,14 +684,47 @@ class QueueLogEntries(_message.Message):
         suspect: _builtins.bool = ...,
         backoff_ms: _builtins.int = ...,
         is_dated: _builtins.bool = ...,
+        lost_deliveries: _builtins.int = ...,
+        suspect_limit: _builtins.int = ...,
+        letters: Global___QueueLogLetters | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "parcel", b"parcel"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "letters", b"letters", "parcel", b"parcel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "backoff_ms", b"backoff_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "is_dated", b"is_dated", "key_hashes", b"key_hashes", "lease", b"lease", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "backoff_ms", b"backoff_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "is_dated", b"is_dated", "key_hashes", b"key_hashes", "lease", b"lease", "letters", b"letters", "lost_deliveries", b"lost_deliveries", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect", "suspect_limit", b"suspect_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___QueueLogEntries: _TypeAlias = QueueLogEntries  # noqa: Y015
+
+@_typing.final
+class QueueLogLetters(_message.Message):
+    """The dead letters by which a retry has opened records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """one for each record"""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+        offsets: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueLogLetters: _TypeAlias = QueueLogLetters  # noqa: Y015
 
 @_typing.final
 class QueueLogLease(_message.Message):
