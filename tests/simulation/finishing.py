@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -96,12 +97,13 @@ class Script(ClientProcess):
         await self.settle(name, jobs)
         return [job.offset for job in jobs]
 
-    async def stays_at(self, start, why="", index=0):
+    async def stays_at(self, start, why="", index=0, topic=TOPIC):
         """The log comes to begin here, gives this reason, and goes no further."""
-        await self.until(lambda: self.log(index).log_start_offset >= start)
+        log = partial(self.log, index, topic)
+        await self.until(lambda: log().log_start_offset >= start)
         await asyncio.sleep(ROUNDS_S)
-        assert self.log(index).log_start_offset == start, f"the log begins at {self.log(index).log_start_offset}"
-        await self.until(lambda: why in self.log(index).kept_for if why else not self.log(index).kept_for)
+        assert log().log_start_offset == start, f"the log begins at {log().log_start_offset}"
+        await self.until(lambda: why in log().kept_for if why else not log().kept_for)
 
     @contextlib.asynccontextmanager
     async def late_trim(self):

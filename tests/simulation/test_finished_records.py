@@ -6,11 +6,10 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.coordinators.queue import holds, queue
+from penstock.node.coordinators.queue import holds, letter_counts, letter_scans, queue
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.messages import AGAIN, GIVE_UP
 from penstock.node.coordinators.queue.reader import QueueSourceReader
-from penstock.node.partitions import Partition
 from penstock.node.partitions.replication.leader import LeaderCore, LogStartTracker
 from penstock.node.requests.queues import trimmer
 from penstock.node.requests.queues.leader_reads import LeaderReads
@@ -26,6 +25,7 @@ from tests.simulation.finishing import AT_ONCE, DEAD, ROUNDS_S, TOPIC, failure_o
 from tests.simulation.queues import queueing
 
 pytestmark = pytest.mark.long
+DEFAULT_DEAD = "q.__dead__.mails"
 
 
 async def the_slowest_queue_decides(s):
@@ -85,7 +85,23 @@ async def new_partitions_and_a_new_topic_are_unread(s):
     await s.stays_at(0, "queue 'q' has not finished")
 
 
-async def a_job_that_was_given_up_stays_for_its_retry(s):
+async def _give_up(s, offsets, **settings):
+    """The letters have the order of these offsets."""
+    await s.create()
+    await s.queue("q", **settings)
+    jobs = await s.take("q", 6)
+    for offset in offsets:
+        await s.settle("q", [jobs[offset]], GIVE_UP)
+        await asyncio.sleep(0.2)
+    await s.settle("q", [job for job in jobs if job.offset not in offsets])
+    await asyncio.sleep(0.5)
+
+
+async def _dead(s):
+    return (await s.call(pb.DescribeQueueRequest(queue="q"))).summary.counts.dead
+
+
+async def a_record_stays_until_its_letter_is_written_and_no_longer(s):
     await s.create(**AT_ONCE)
     await s.queue("q", dead_letter_topic=DEAD)
     jobs = await s.take("q", 6)
@@ -93,132 +109,82 @@ async def a_job_that_was_given_up_stays_for_its_retry(s):
         await s.settle("q", [jobs[1], *jobs[3:]], GIVE_UP)
         await s.settle("q", [jobs[0], jobs[2]])
         await s.stays_at(1, "has not finished")
-    await s.stays_at(1, "from offset 1: queue 'q' has given up")
-    with mock.patch.object(holds, "read_letters", side_effect=AssertionError("the letters are read again")):
-        await s.stays_at(1, "has given up")
+    await s.stays_at(6)
+    assert await _dead(s) == 4
     assert (await s.call(pb.RetryJobsRequest(queue="q", max_jobs=1))).retried == 1
-    assert await s.finish("q", 1) == [1]
-    await s.stays_at(3, "has given up")
-    await s.call(pb.PurgeQueueRequest(queue="q", below=[{"topic": TOPIC, "offset": 4}]))
-    await s.stays_at(4, "has given up")
+    await s.settle("q", await s.take("q", 1), GIVE_UP)
+    await s.call(pb.PurgeQueueRequest(queue="q", below=[{"topic": TOPIC, "offset": 1}]))
     await s.call(pb.ChangeJobsRequest(queue="q", action="drop", jobs=[{"topic": TOPIC, "offset": 4}]))
-    await s.stays_at(5, "has given up")
-    dead = s.topic(DEAD)
-    trim = topic_service_pb2.TrimPartitionsRequest(partitions=[{"topic_id": dead.topic_id, "everything": True}])
-    await s.caller.call(trim, 5.0, dead.partitions[0].leader)
-    await s.stays_at(6)
+    await asyncio.sleep(0.5)
+    assert await _dead(s) == 3
+    assert (await s.call(pb.RetryJobsRequest(queue="q"))).retried == 3
+    assert (await s.finish("q", 3), await _dead(s)) == ([1, 3, 5], 0)
 
 
-async def _trim_letters(s, before):
-    dead = s.topic(DEAD)
-    trim = topic_service_pb2.TrimPartitionsRequest(partitions=[{"topic_id": dead.topic_id, "before_offset": before}])
-    await s.caller.call(trim, 5.0, dead.partitions[0].leader)
-
-
-async def _give_up(s, offsets):
-    """The letters have the order of these offsets."""
-    await s.create()
-    await s.queue("q", dead_letter_topic=DEAD)
-    jobs = await s.take("q", 6)
-    for offset in offsets:
-        await s.settle("q", [jobs[offset]], GIVE_UP)
-        await asyncio.sleep(0.2)
-    await s.settle("q", [job for job in jobs if job.offset not in offsets])
-
-
-async def a_deleted_dead_letter_topic_may_be_restored(s):
-    await _give_up(s, [1])
-    await s.call(topic_service_pb2.DeleteTopicRequest(name=DEAD))
+async def letters_stay_until_their_jobs_are_finished(s):
+    await _give_up(s, [1, 4, 2])
     await s.alter(**AT_ONCE)
-    await s.stays_at(0, "topic 'dead' does not exist")
-    await s.call(topic_service_pb2.CreateTopicRequest(name=DEAD, config={"restoring": "backup"}))
-    await s.stays_at(0, "topic 'dead' is being restored")
-    await s.call(topic_service_pb2.AlterTopicRequest(name=DEAD, reset=["restoring"]))
+    await s.caller.insist(topic_service_pb2.AlterTopicRequest(name=DEFAULT_DEAD, config=AT_ONCE))
     await s.stays_at(6)
+    await s.stays_at(0, "queue 'q' may still retry", topic=DEFAULT_DEAD)
+    await s.call(pb.RetryJobsRequest(queue="q", max_jobs=2))
+    await s.stays_at(0, "queue 'q' may still retry", topic=DEFAULT_DEAD)
+    first, second = await s.take("q", 2)
+    await s.settle("q", [first])
+    await s.stays_at(1, "queue 'q' may still retry", topic=DEFAULT_DEAD)
+    await s.settle("q", [second])
+    await s.stays_at(2, "queue 'q' may still retry", topic=DEFAULT_DEAD)
+    await s.call(pb.DeleteQueueRequest(queue="q", force=True))
+    assert DEFAULT_DEAD not in s.image.topic_ids
 
 
 async def a_letter_that_leaves_costs_only_its_range(s):
-    await _give_up(s, [1, 4, 2, 5, 3])
-    with mock.patch.object(holds, "RANGE_OFFSETS", 2):
+    await _give_up(s, [1, 4, 2, 5, 3], dead_letter_topic=DEAD)
+    dead = s.topic(DEAD)
+    trim = topic_service_pb2.TrimPartitionsRequest(partitions=[{"topic_id": dead.topic_id, "before_offset": 1}])
+    assert await _dead(s) == 5
+    with mock.patch.object(letter_scans, "read_letters", wraps=letter_scans.read_letters) as read:
+        await s.caller.call(trim, 5.0, dead.partitions[0].leader)
+        await s.until(lambda: s.log(topic=DEAD).log_start_offset)
+        assert await _dead(s) == 4
+    assert {call.args[2:] for call in read.call_args_list} == {(1, 2)}
+
+
+async def a_retried_job_whose_letter_is_deleted_too_has_vanished(s):
+    await _give_up(s, [1, 4], dead_letter_topic=DEAD)
+    await s.alter(**AT_ONCE)
+    await s.stays_at(6)
+    unread = PenstockError(Reason.LEADER_NOT_AVAILABLE, "not yet")
+    with mock.patch.object(QueueSourceReader, "read", side_effect=unread):
+        await s.call(pb.RetryJobsRequest(queue="q"))
+        dead = s.topic(DEAD)
+        trim = topic_service_pb2.TrimPartitionsRequest(partitions=[{"topic_id": dead.topic_id, "before_offset": 1}])
+        await s.caller.call(trim, 5.0, dead.partitions[0].leader)
+    assert await s.finish("q", 1) == [4]
+    counts = (await s.call(pb.DescribeQueueRequest(queue="q"))).summary.counts
+    assert (counts.open, counts.vanished) == (0, 1)
+
+
+async def letters_keep_their_records_while_an_older_node_may_come(s):
+    await _give_up(s, [4])
+    level = s.image.feature_level + 1  # No node supports it.
+    with mock.patch.object(holds, "LETTER_LEVEL", level):
         await s.alter(**AT_ONCE)
-        await s.stays_at(1, "has given up")
-        with mock.patch.object(holds, "read_letters", wraps=holds.read_letters) as read:
-            await _trim_letters(s, 1)
-            await s.stays_at(2, "has given up")
-        assert [call.args[2] for call in read.call_args_list] == [1]
-        await _trim_letters(s, 3)
-        await s.stays_at(3, "has given up")
-
-
-async def slow_letters_hold_only_their_own_queues_topics(s):
-    await _give_up(s, [5, 4, 3, 2, 1])
-    placed = [{"replicas": s.replicas}]
-    await s.call(topic_service_pb2.CreateTopicRequest(name="other", assignments=placed, config=AT_ONCE))
-    await s.send(2, "other")
-    await s.queue("idle", topics=["other"], start=pb.QUEUE_START_LATEST)
-    other, letters = s.log(topic="other"), holds.read_letters
-
-    async def slow(*arguments):
-        await asyncio.sleep(2.2)
-        return await letters(*arguments)
-
-    await s.until(lambda: other.log_start_offset == 2)
-    with mock.patch.object(holds, "RANGE_OFFSETS", 1), mock.patch.object(holds, "read_letters", slow):
-        await s.alter(**AT_ONCE)
-        await s.until(lambda: s.log().kept_for or s.log().log_start_offset)
-        await s.send(1, "other")
-        await s.call(pb.PurgeQueueRequest(queue="idle", below=[{"topic": "other", "offset": 3}]))
-        await s.until(lambda: other.log_start_offset == 3)
-        assert s.log().log_start_offset == 0
-        assert "queue 'q' cannot read all its dead letters: it needs more time" in s.log().kept_for
-        await s.stays_at(1, "has given up")
+        await s.stays_at(0, "a node before 0.22 would need")
+        await s.call(pb.RetryJobsRequest(queue="q"))
+        await s.finish("q", 1)
+        await s.stays_at(6)
 
 
 async def a_queue_that_cannot_write_names_the_offset_for_a_trim(s):
-    await _give_up(s, [4])
+    await _give_up(s, [])
     await s.send(1)
     with mock.patch.object(QueueCoordinator, "_append", side_effect=PenstockError(Reason.STORE_FULL, "it is full")):
         with contextlib.suppress(PenstockError):
             await s.call(pb.TakeRequest(queue="q", topics=[TOPIC], wait={"seconds": 1}))
         await s.alter(**AT_ONCE)
-        await s.stays_at(0, "it is full. No queue needs the records before offset 4")
-    await s.stays_at(4, "has given up")
-
-
-async def letters_behind_an_open_transaction_count(s):
-    stable = Partition.last_stable_offset.fget
-    await s.create(**AT_ONCE)
-    await s.queue("q", dead_letter_topic=DEAD)
-    with mock.patch.object(Partition, "last_stable_offset", property(lambda p: stable(p) * (p.topic_name != DEAD))):
-        jobs = await s.take("q", 6)
-        await s.settle("q", [jobs[2]], GIVE_UP)
-        await asyncio.sleep(0.2)
-        await s.settle("q", jobs[:2] + jobs[3:])
-        await s.stays_at(0, "cannot read all its dead letters")
-    await s.stays_at(2, "has given up")
-
-
-async def a_retry_crosses_the_reading_of_letters(s):
-    await s.create()
-    await s.queue("q", dead_letter_topic=DEAD)
-    jobs = await s.take("q", 6)
-    await s.settle("q", jobs[:2] + jobs[3:])
-    await s.settle("q", [jobs[2]], GIVE_UP)
-    await asyncio.sleep(0.2)
-    given_up, calls, released = holds._given_up, [], []
-
-    async def late(*arguments):
-        calls.append(True)
-        await s.until(lambda: len(calls) != 2 or released)  # the second one is for the committed answer
-        return await given_up(*arguments)
-
-    unread = PenstockError(Reason.LEADER_NOT_AVAILABLE, "a read of the job would stop the trim")
-    with mock.patch.object(holds, "_given_up", late), mock.patch.object(QueueSourceReader, "read", side_effect=unread):
-        await s.alter(**AT_ONCE)
-        await s.until(lambda: len(calls) == 2)
-        assert (await s.call(pb.RetryJobsRequest(queue="q"))).retried == 1
-        released.append(True)
-        await s.stays_at(2, "has not finished")
+        await s.stays_at(0, "it is full. No queue needs the records before offset 6")
+    await s.stays_at(6, "has not finished")
 
 
 async def _finished(s):
@@ -355,13 +321,12 @@ SCRIPTS = [
     the_slowest_queue_decides,
     settings_decide_too,
     new_partitions_and_a_new_topic_are_unread,
-    a_job_that_was_given_up_stays_for_its_retry,
-    a_deleted_dead_letter_topic_may_be_restored,
+    a_record_stays_until_its_letter_is_written_and_no_longer,
+    letters_stay_until_their_jobs_are_finished,
     a_letter_that_leaves_costs_only_its_range,
-    slow_letters_hold_only_their_own_queues_topics,
+    a_retried_job_whose_letter_is_deleted_too_has_vanished,
+    letters_keep_their_records_while_an_older_node_may_come,
     a_queue_that_cannot_write_names_the_offset_for_a_trim,
-    letters_behind_an_open_transaction_count,
-    a_retry_crosses_the_reading_of_letters,
     a_new_queue_crosses_a_trim,
     a_first_worker_crosses_a_trim,
     a_reset_crosses_a_trim,
@@ -379,27 +344,19 @@ MUTANTS = {
     ),
     "only the cursor counts": (
         the_slowest_queue_decides,
-        (holds, "_of_jobs", "min(one.entries, default=one.cursor)", "one.cursor"),
+        (holds, "_holds", "min(one.entries, default=one.cursor)", "one.cursor"),
     ),
-    "letters hold nothing": (
-        a_job_that_was_given_up_stays_for_its_retry,
-        (holds, "_given_up", "return minima", "return []"),
+    "any letter may go": (
+        letters_stay_until_their_jobs_are_finished,
+        (holds, "_holds", "queue.retried.get(dlq, 0)", "3"),
     ),
-    "only readable letters count": (
-        letters_behind_an_open_transaction_count,
-        (holds, "_given_up", "ends.high_watermark, RANGE", "ends.last_stable_offset, RANGE"),
+    "an open job needs no letter": (
+        letters_stay_until_their_jobs_are_finished,
+        (holds, "_holds", "in queue.context.by_letter", "in ()"),
     ),
-    "unread letters hold nothing": (
-        slow_letters_hold_only_their_own_queues_topics,
-        (holds, "find_holds", "for hold in found.holds:", "for hold in ():"),
-    ),
-    "a missing topic has no letters": (
-        a_deleted_dead_letter_topic_may_be_restored,
-        (holds, "_letter_partitions", "raise PenstockError(Reason.UNKNOWN_TOPIC, text)", "return []"),
-    ),
-    "a retry is not noticed": (
-        a_retry_crosses_the_reading_of_letters,
-        (holds, "find_holds", "queue.retried != retried", "False"),
+    "older nodes are forgotten": (
+        letters_keep_their_records_while_an_older_node_may_come,
+        (holds, "find_holds", "found.holds and", "False and"),
     ),
     "a trim passes a read": (
         a_first_worker_crosses_a_trim,
@@ -427,7 +384,8 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_rule_82_records_go_when_all_queues_have_finished_them_and_never_before(script):
+def test_rule_82_records_go_when_all_queues_have_finished_them_and_never_before(script, monkeypatch):
+    monkeypatch.setattr(letter_counts, "RANGE_OFFSETS", 2)
     assert failure_of(script) is None
 
 

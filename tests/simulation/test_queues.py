@@ -19,6 +19,7 @@ COMMON = (
     "done",
     "letters",
     "expiries",
+    "lost deliveries",
     "extensions",
     "delays",
     "full queues",
@@ -27,6 +28,7 @@ COMMON = (
 )
 RARE = ("trims of the state", "waits for replicas", "retried jobs", "purged or vanished")
 OF_RARE_ACTIONS = ("split parcels", "drop of oversized", "retry of delayed", "open jobs beside gaps", "invalid delays")
+OF_RARE_ACTIONS += ("jobs from letters", "suspects that were given up")
 
 
 def facts_of(worlds, seeds):

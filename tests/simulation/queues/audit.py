@@ -38,6 +38,13 @@ class Open(NamedTuple):
     worker: str
     parcel: bytes
     target: bytes
+    lost: int
+    is_suspect: bool
+    letter: tuple[bytes, int, int] | None
+
+
+def _all(entry):
+    return entry.deliveries + entry.lost
 
 
 @dataclass
@@ -74,6 +81,8 @@ class Account:
     """By offset and lease number."""
     accepted: set = field(default_factory=set)
     """Offset, member of Kafka's protocol, and DONE or GIVE_UP: that may count for any of the member's deliveries."""
+    released: set = field(default_factory=set)
+    """Offset and member of Kafka's protocol that has said AGAIN, which may count likewise."""
     changed: set = field(default_factory=set)
     """Offsets, each with an action that an operator has asked for, or with a worker that may lose its lease."""
     not_before: dict = field(default_factory=dict)
@@ -114,6 +123,7 @@ class Audit:
         """The longest step of the coordinator. None: it may stall, or be replaced, which prolongs leases."""
         self._stepped_at = []
         self.may_reset = False
+        self.is_compacted = lambda *_: False
         self.tables = defaultdict(QueueLogTable)
         """By partition of __queues: its whole history, as the product reads it."""
         self._topics = defaultdict(dict)
@@ -183,7 +193,7 @@ class Audit:
         if self._letters[key] > self._owed[key] + self._excused[key]:
             self.breach("OneLetter", f"{account}: letter {self._letters[key]} of {offset}, {self._owed[key]} are due")
         record = account.records.jobs[offset]
-        if (letter.key, letter.value) != record[:2] and not self._is_no_job(account, offset):
+        if (letter.key, letter.value) != record[:2] and self._has_content(account, offset, account.entries.get(offset)):
             self.breach("LetterContent", f"{account}: the letter of {offset} has {letter.value!r}")
 
     def on_cut(self, topic_id, partition, end):
@@ -205,6 +215,13 @@ class Audit:
         record = account.records.jobs.get(offset)
         is_huge = record is not None and len(record.value or b"") > JOB_BYTES
         return is_huge or self._is_removed(account.topic_id, account.partition, offset)
+
+    def _has_content(self, account, offset, entry):
+        """Whether a job has its record, or else the dead letter by which it was retried."""
+        letter = entry and entry.letter
+        if letter and letter[0] in self.image.topics and not self._is_removed(*letter):
+            return not self.is_compacted(account.topic_id, account.partition, offset)
+        return not self._is_no_job(account, offset)
 
     # ---- the log of __queues
 
@@ -248,11 +265,15 @@ class Audit:
         for group in written.entries:
             lease, parcel = group.lease, group.parcel
             state = group.deliveries, group.has_expired, group.due_ms, lease.number, lease.worker
-            changed |= dict.fromkeys(group.offsets, Open(*state, parcel.number, parcel.topic_id))
+            entry = Open(*state, parcel.number, parcel.topic_id, group.lost_deliveries, group.suspect, None)
+            changed |= dict.fromkeys(group.offsets, entry)
+            for offset, at in zip(group.offsets, group.letters.offsets, strict=False):
+                changed[offset] = entry._replace(letter=(group.letters.topic_id, group.letters.partition, at))
             for offset in group.offsets if lease.number else ():
                 if lease.number not in account.deliveries[offset]:
                     numbers.add(lease.number)
-                fresh = Delivery(group.deliveries, lease.worker, lease.duration_ms / 1000, self._scheduler.now)
+                deliveries = group.deliveries + group.lost_deliveries
+                fresh = Delivery(deliveries, lease.worker, lease.duration_ms / 1000, self._scheduler.now)
                 account.deliveries[offset].setdefault(lease.number, fresh).written = self._scheduler.now
         self._move_cursor(account, written.cursor, changed)
         for offset, new in changed.items():
@@ -297,9 +318,11 @@ class Audit:
         old, new = states
         if old is not None and old.lease and (new is None or new.lease != old.lease):
             self._end_lease(account, offset, old)
-        is_retried = old and new and old.parcel and (not new.parcel or new.deliveries < old.deliveries)
+        is_retried = (
+            old and new and old.parcel and (not new.parcel or new.letter != old.letter or _all(new) < _all(old))
+        )
         if old is not None and (new is None or is_retried):
-            self._close(account, offset, old, settings)
+            self._close(account, offset, old)
             old, is_new = None, False
         elif old is None and new is None and is_new and not self._may_go(account, offset):
             self.breach("NoJobLost", f"{account}: {offset} goes as it is opened")
@@ -325,14 +348,25 @@ class Audit:
                 self.breach("SettledStays", f"{account}: {offset} is open again without a letter to retry")
 
     def _count(self, account, offset, old, new):
-        """Rule 53. A delivery is taken back only if its worker says so, or has never heard of it."""
-        expected = (0 if old is None else old.deliveries) + bool(new.lease and (old is None or old.lease != new.lease))
-        allowed = {expected}
+        """Rule 53. A delivery is taken back only if its worker says so, or has never heard of it.
+
+        It stays an attempt only if its worker has said how that went.
+        """
+        leased = bool(new.lease and (old is None or old.lease != new.lease))
+        attempts, lost = (leased, 0) if old is None else (old.deliveries + leased, old.lost)
+        allowed = {(attempts, lost)}
         if old is not None and old.lease and old.lease != new.lease:
             ended = account.deliveries[offset][old.lease]
-            allowed |= {expected - 1} if ended.word == UNTOUCHED or not ended.is_received else set()
-        if new.deliveries not in allowed:
+            if not (new.parcel or self._has_failed(account, offset, old)):
+                allowed = set()
+            allowed |= {(attempts - 1, lost + 1)}
+            allowed |= {(attempts - 1, lost)} if ended.word == UNTOUCHED or not ended.is_received else set()
+        if (new.deliveries, new.lost) not in allowed:
             self.breach("Deliveries", f"{account}: {offset} goes from {old} to {new}")
+        self.facts["lost deliveries"] += new.lost > lost
+
+    def _has_failed(self, account, offset, old):
+        return self._has_said(account, offset, old, AGAIN) or (offset, old.worker) in account.released
 
     def _end_lease(self, account, offset, old):
         """Rule 48."""
@@ -349,7 +383,7 @@ class Audit:
         if delivery.not_before and now < delivery.began + delivery.duration_s:
             account.not_before[offset] = delivery.not_before
 
-    def _close(self, account, offset, old, settings):
+    def _close(self, account, offset, old):
         """Rules 50 and 54: a record is done, has its letter, or goes for a reason that the manual names."""
         self._note_closed(account, offset)
         if old.parcel:
@@ -357,14 +391,13 @@ class Audit:
             if self._letters[key] < self._owed[key] and key in self._oversized and (offset, "drop") in account.changed:
                 self._owed[key] -= 1
                 self._excused[key] += 1  # an attempt may still be under way
-            has_cause = self._letters[key] >= self._owed[key] or not settings.dead_letter_topic
+            has_cause = self._letters[key] >= self._owed[key]
             if account.letters[offset] and account.closings[offset] == 1:
                 account.buried.add(offset)
         else:
             is_done = self._has_said(account, offset, old, DONE)
-            is_dropped = not settings.dead_letter_topic and self._is_given_up(account, offset, old, settings)
-            has_cause = is_done or is_dropped or self._may_go(account, offset)
-            self.facts["done" if is_done else "dropped" if is_dropped else "purged or vanished"] += 1
+            has_cause = is_done or self._may_go(account, offset, old)
+            self.facts["done" if is_done else "purged or vanished"] += 1
         if not has_cause:
             self.breach("NoJobLost", f"{account}: {offset} goes without a cause, after {old}")
 
@@ -374,18 +407,14 @@ class Audit:
         for delivery in account.deliveries[offset].values():
             delivery.is_closed = True
 
-    def _may_go(self, account, offset):
+    def _may_go(self, account, offset, entry=None):
         is_dropped = offset < account.records.purged_below or (offset, "drop") in account.changed
-        return is_dropped or self._is_no_job(account, offset)
+        return is_dropped or not self._has_content(account, offset, entry)
 
     def may_be_closed(self, account, offset):
         """Whether a job has a cause to be over. A coordinator shows that before its step is committed."""
-        deliveries = account.deliveries[offset].values()
-        words, count = {one.word for one in deliveries}, max((one.deliveries for one in deliveries), default=0)
-        queues = (one for image in self.images for one in image.queues.values() if one.queue_id == account.queue_id)
-        dropping = (one.settings for one in queues if not one.settings.dead_letter_topic)
-        is_over = account.closings[offset] or account.letters[offset] or DONE in words or self._may_go(account, offset)
-        return is_over or any(GIVE_UP in words or count >= one.max_deliveries for one in dropping)
+        words = {one.word for one in account.deliveries[offset].values()}
+        return account.closings[offset] or account.letters[offset] or DONE in words or self._may_go(account, offset)
 
     def _has_said(self, account, offset, old, action):
         if old is None or not old.lease:
@@ -393,8 +422,30 @@ class Audit:
         return account.deliveries[offset][old.lease].word == action or (offset, old.worker, action) in account.accepted
 
     def _is_given_up(self, account, offset, old, settings):
-        is_used_up = old is not None and old.deliveries >= settings.max_deliveries
-        return is_used_up or self._has_said(account, offset, old, GIVE_UP) or self._is_no_job(account, offset)
+        if self._has_said(account, offset, old, GIVE_UP) or self._is_no_job(account, offset):
+            return True
+        most = settings.max_deliveries
+        if old is None or (old.deliveries >= most and (not old.lease or self._has_failed(account, offset, old))):
+            return old is not None
+        self.facts["suspects that were given up"] += most > 1
+        return most == 1 or self._was_alone(account, offset, old)
+
+    def _was_alone(self, account, offset, old):
+        """Rule 53: whether a job has lost its last delivery as the only such suspect of its worker."""
+        queues = (one for image in self.images for one in image.queues.values() if one.queue_id == account.queue_id)
+        limits = {one.settings.max_deliveries for one in queues}
+        if not old.is_suspect or _all(old) < min(limits):
+            return False
+        others = (
+            one.deliveries[at][entry.lease]
+            for one in self.accounts_of(account.queue_id, self.image)
+            for at, entry in one.entries.items()
+            if entry.worker == old.worker and entry.is_suspect and _all(entry) >= max(limits)
+            if (one is not account or at != offset)
+            and at < one.cut_at
+            and not (one.changed or one.accepted or one.released)
+        )
+        return not any(one.is_received and not one.word for one in others)
 
     def _check_lease(self, account, offset, settings):
         """Rules 51 to 53, for a lease that is new."""
@@ -402,6 +453,9 @@ class Audit:
         if record is None:
             return
         self.facts["leases"] += 1
+        self.facts["jobs from letters"] += self._is_removed(account.topic_id, account.partition, offset) and bool(
+            entry.letter
+        )
         if entry.deliveries > settings.max_deliveries:
             self.breach("Deliveries", f"{account}: {offset} has delivery {entry.deliveries}")
         behind_s, ahead_s = self._believed_s()
@@ -455,6 +509,8 @@ class Audit:
         if not delivery.word and action == AGAIN and settlement.delay_ms:
             delivery.not_before = self._scheduler.now + settlement.delay_ms / 1000
         delivery.word = action
+        if settlement.by_member and action == AGAIN:
+            account.released.add((settlement.offset, worker))
         if settlement.by_member and action in {DONE, GIVE_UP}:
             account.accepted.add((settlement.offset, worker, action))
             for other in deliveries.values():

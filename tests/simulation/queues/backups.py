@@ -1,7 +1,6 @@
 """Backs up a queue page by page while it works, across coordinators, and restores each backup into an empty one."""
 
 from collections import Counter
-from dataclasses import replace
 
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
@@ -32,8 +31,7 @@ class Backup:
     def _restored(self):
         core = QueueCoordinatorCore(1)
         core.context.image, core.context.open_limit = self._image, 1_000_000
-        settings = self._info.settings._replace(dead_letter_topic="any")  # without one, dying jobs would be dropped
-        queue = core.queues[self._info.queue_id] = core.view(replace(self._info, settings=settings))
+        queue = core.queues[self._info.queue_id] = core.view(self._info)
         for page in self._pages:
             for _ in range(2):  # as after an unknown outcome
                 operations.restore_state(page, {}, queue)

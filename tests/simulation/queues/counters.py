@@ -2,7 +2,6 @@
 
 from penstock.node.coordinators.queue.partition import CACHED_BYTES
 from penstock.node.coordinators.queue.reads import ReadKind
-from penstock.protocol.due_times import INVALID_DUE_MS
 from tests.violation import Violation
 
 CHECKED_SHARE = 0.2
@@ -33,8 +32,11 @@ def check_counters(core):
         _agree("Counters", "open_jobs", context.open_jobs, sum(len(one.entries) for one in partitions))
         _agree("Counters", "dying", context.dying, sum(one.dying for one in partitions))
         _agree("Counters", "dying", context.dying, sum(len(parcel.entries) for parcel in context.parcels))
-        invalid = sum(entry.due_ms == INVALID_DUE_MS for one in partitions for entry in one.entries.values())
-        _agree("Counters", "invalid_delays", context.invalid_delays, invalid)
+        entries = [entry for one in partitions for entry in one.entries.values()]
+        _agree("Counters", "by_letter", context.by_letter, {one.letter: one for one in entries if one.letter})
+        held = {one for one in entries if one.lease and one.is_suspect}
+        _agree("Counters", "the suspects that are held", set(context.suspects._held), held)
+        _agree("Counters", "their number", sum(one.count for one in context.suspects._holdings.values()), len(held))
         _agree("Counters", "ahead_bytes", context.ahead_bytes, sum(one.ahead_bytes for one in partitions))
     context, cached = core.context, sum(one.ahead_bytes + _bytes(one._contents.values()) for one in every)
     _agree("Counters", "the node's open_jobs", context.open_jobs, sum(len(one.entries) for one in every))
@@ -53,14 +55,14 @@ def _check_partition(partition):
     counted = (
         sum(entry.lease is not None for entry in entries),
         sum(entry.parcel is not None for entry in entries),
-        sum(entry.deliveries > 0 for entry in waiting),
+        sum(entry.deliveries + entry.lost > 0 for entry in waiting),
         sum(entry.timer_ms > 0 for entry in waiting),
         _bytes(partition.ahead),
     )
     said = len(partition.leased), partition.dying, partition.put_back, partition.delayed, partition.ahead_bytes
     _agree("Counters", "(leased, dying, put_back, delayed, ahead_bytes)", said, counted)
     _agree("Counters", "what is cached and not open", partition._contents.keys() - partition.entries.keys(), set())
-    offered = {*partition._ready, *partition.lacking}
+    offered = {*partition._ready, *partition.suspects, *partition.lacking}
     forgotten = [entry.offset for entry in waiting if entry.offset not in offered and partition._may_give(entry)]
     _agree("Counters", "what may be given and is not offered", forgotten, [])
 
@@ -75,10 +77,12 @@ def check_awake(core):
         for partition in (one for selection in queue._awaited if not selection.is_held for one in selection.members):
             is_full = partition.is_full
             open_ones = [entry.offset for entry in partition.entries.values() if partition._may_give(entry)]
-            if any(offset in partition._contents for offset in open_ones) or (partition.ahead and not is_full):
+            cached = {offset for offset in open_ones if offset in partition._contents}
+            if cached.difference(partition.suspects) or (partition.ahead and not is_full):
                 raise Violation(f"Awake: a call waits, and partition {partition.index} has a job at hand")
             is_reading = reads._backlog_reads or reads._is_reading(partition, ReadKind.AHEAD) or reads._failed
-            if (open_ones or (partition.unread and not is_full)) and not is_reading:
+            is_lacking = len(cached) < len(open_ones) and not partition.suspects  # these may fill the cache
+            if (is_lacking or (partition.unread and not is_full)) and not is_reading:
                 raise Violation(f"Awake: a call waits, and partition {partition.index} has a job that is not read")
         for selection in (one for one in queue._watched if not (one.waiting or one.woken)):
             if any(partition.ahead and not partition.is_full for partition in selection.members):
@@ -90,7 +94,7 @@ def check_empty(core):
     _agree("NothingLeft", "(open_jobs, cached_bytes)", (core.context.open_jobs, core.context.cached_bytes), (0, 0))
     for queue in core.queues.values():
         kept = queue.workers, queue._selections, queue._selected, queue._refused, queue._sending, queue.context.parcels
-        kept += (queue.priorities.members,)
+        kept += (queue.priorities.members, queue.context.by_letter, queue.context.suspects._trusted)
         reads = queue.reads.active, queue.reads.stocked, queue.reads._backlog, queue.reads._backlog_reads
         _agree("NothingLeft", "what a queue keeps", [one for one in (*kept, *reads) if one], [])
 
@@ -102,12 +106,14 @@ def check_written(core, audit):
             account = audit.account(queue_id, partition.topic_id, partition.index)
             if partition in queue.context.dirty:
                 continue  # by loading
-            said = {
-                offset: (one.deliveries, one.has_expired, one.due_ms, _number(one.lease), _number(one.parcel))
-                for offset, one in partition.entries.items()
-            }
-            written = {offset: (*one[:4], one.parcel) for offset, one in account.entries.items()}
+            said = {offset: _written_of(entry) for offset, entry in partition.entries.items()}
+            written = {offset: (*one[:4], one.parcel, *one[-3:]) for offset, one in account.entries.items()}
             _agree("AllIsWritten", f"in memory, {account}", (partition.cursor, said), (account.cursor, written))
+
+
+def _written_of(entry):
+    numbers = _number(entry.lease), _number(entry.parcel)
+    return entry.deliveries, entry.has_expired, entry.due_ms, *numbers, entry.lost, entry.is_suspect, entry.letter
 
 
 def _number(numbered):

@@ -6,8 +6,10 @@ from penstock.node.coordinators.queue import core, operations, records
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.messages import DONE, EXTEND, GONE, WorkerResponse
-from penstock.node.coordinators.queue.partition import CoordinatorContext, QueueContext, QueuePartition
+from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.coordinators.queue.state import CoordinatorContext, QueueContext
+from penstock.node.coordinators.queue.suspects import Suspects
 from penstock.node.requests.queues import leader_reads
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
 from tests.mutation import Edit, Mutant, violations
@@ -227,8 +229,40 @@ MUTANTS = [
         "a lowered limit is not seen",
         "53",
         "a waiting record is given although it has had all deliveries that the queue now allows",
-        (QueuePartition, "give_ready", " or entry.deliveries >= most", ""),
+        (QueuePartition, "_first_of", " or entry.deliveries >= self.queue.info.settings.max_deliveries", ""),
         first_seed=1,
+    ),
+    _mutant(
+        "a lost delivery is an attempt",
+        "53",
+        "a job that its worker has never begun loses an attempt",
+        (QueuePartition, "_lose", "entry.deliveries - 1", "entry.deliveries"),
+    ),
+    _mutant(
+        "any suspect is blamed",
+        "53",
+        "all suspects that a worker held in their last delivery are given up",
+        (Suspects, "on_lost", "together == 1", "True"),
+    ),
+    _mutant(
+        "no topic, no letter",
+        "54",
+        "a queue that names no dead-letter topic drops its jobs",
+        (Queue, "on_parcel", "if error is None and not order.is_addressed:", "if False:"),
+    ),
+    _mutant(
+        "a retry needs the record",
+        "81",
+        "a retried job is dropped if its record is deleted",
+        (QueuePartition, "_is_stale", "entry.letter is None", "True"),
+        first_seed=2_000,
+    ),
+    _mutant(
+        "letters forgotten at loading",
+        "81",
+        "a new coordinator does not know the letter of a retried job",
+        _loaded_without(letter=None),
+        first_seed=2_000,
     ),
     _mutant(
         "sent early",

@@ -6,15 +6,17 @@ from dataclasses import dataclass
 from unittest import mock
 
 from penstock.node.coordinators.queue import (
-    administration,
     contents,
     core,
+    letter_counts,
+    letter_scans,
     operations,
     partition,
     queue,
     reader,
     reads,
     records,
+    state,
 )
 from tests.simulation.cluster.plan import Action
 from tests.simulation.queues.audit import JOB_BYTES
@@ -53,6 +55,7 @@ RARE = {
     "help_job": 3.0,
     "look_past_gap": 1.0,
     "invalid_delay": 0.3,
+    "trim_and_retry": 0.7,
 }
 """Likewise, but only from FIRST_RARE_SEED on, since tests and mutants name the seeds below it."""
 FIRST_RARE_SEED = 2_000
@@ -61,7 +64,7 @@ LIMITS = {
     (core, "RESTATE_FACTOR"): (1,),
     (core, "RESTATED_ENTRIES"): (1, 4),
     (partition, "PARCEL_RECORDS"): (1, 2),
-    (partition, "MAX_DYING"): (2,),
+    (state, "MAX_DYING"): (2,),
     (queue, "SENDING_PARCELS"): (1,),
     (queue, "IDLE_SELECTIONS"): (1,),
     (queue, "IDLE_MS"): (300, 1_000),
@@ -76,7 +79,7 @@ LIMITS = {
     (reader, "RECORDS_BYTES"): (1,),
     (reader, "AT_ONCE_BYTES"): (200,),
     (records, "LOADED_ENTRIES"): (2,),
-    (administration, "RETRY_LETTERS"): (1,),
+    (letter_scans, "READ_LETTERS"): (1,),
 }
 """Small values, which a few dozen records reach. Each is in half of the worlds."""
 
@@ -87,8 +90,9 @@ def in_small(seed):
     rng = random.Random(f"{seed} queue limits")
     values = {place: rng.choice(small) for place, small in LIMITS.items() if rng.random() < 0.5}
     values |= dict.fromkeys(((one, "STEP_CHANGES") for one in (core, queue, partition)), rng.choice((1, 4, 5_000)))
-    values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (partition, "SOON_MS"): rng.choice((0, 600_000))}
+    values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (state, "SOON_MS"): rng.choice((0, 600_000))}
     values[operations, "STATE_PAGE_JOBS"] = rng.choice((2, 5))
+    values[letter_counts, "RANGE_OFFSETS"] = 3
     values[partition, "LISTED_OFFSETS"] = rng.choice((2, 100))
     with ExitStack() as stack:
         for (module, name), value in (values | {(contents, "MAX_JOB_BYTES"): JOB_BYTES}).items():
@@ -141,7 +145,7 @@ def plan_of(seed):
     if seed >= FIRST_RARE_SEED:
         rng = random.Random(f"{seed} rare")
         rare = {kind: rate * rng.choice((0, 1, 1, 3)) for kind, rate in RARE.items()}
-        actions += _drawn(rng, rare | ({"help_job": 0} if "unclean" in rates else {}))
+        actions += _drawn(rng, rare | ({"help_job": 0, "trim_and_retry": 0} if "unclean" in rates else {}))
     return tuple(sorted(actions, key=lambda action: action.time))
 
 

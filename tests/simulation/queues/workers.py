@@ -87,6 +87,9 @@ class Worker:
             wait_ms=rng.choice(habits.waits_ms),
             lease_ms=0 if habits.is_member else rng.choice((0, 0, 1_000, 2_000)),
         )
+        if not habits.is_member:
+            is_batch = not crc32(self._name.encode()) % 2
+            request = request._replace(is_batch=is_batch, is_busy=self._held > 0 and not is_batch)
         if habits.is_member:
             places = [(topic.topic_id, one.partition) for topic in topics for one in topic.partitions]
             own = tuple(sorted(rng.sample(places, rng.randint(1, len(places)))))

@@ -8,7 +8,7 @@ from unittest import mock
 
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.queue import administration, core, messages, queue
-from penstock.protocol.due_times import INVALID_DUE_MS
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import NOT_BEFORE_HEADER
 from penstock.protocol.reasons import Reason
@@ -43,7 +43,7 @@ def draw_settings(rng, *, ordered):
     return QueueSettings(
         lease_ms=rng.choice((1_000, 1_500)),
         max_deliveries=rng.choice((1, 2, 3, 6)),
-        dead_letter_topic=LETTERS if rng.random() < 0.85 else "",
+        dead_letter_topic=LETTERS if rng.random() < 0.6 else "",
         ordered=ordered,
         max_open=rng.choice((1, 4, 12, 100_000, 100_000)),
     )
@@ -72,6 +72,7 @@ class World:
         self.loop = SimLoop(self.scheduler, "all", lambda: 1e-5)
         self.loop.after_turn = self._look_at_errors
         self.audit = Audit(self.scheduler, self._is_removed)
+        self.audit.is_compacted = lambda topic_id, index, offset: offset in self.logs[topic_id, index].compacted
         self.audit.step_s = None if self.options.slow_share else 1.25 * self.options.lag_s  # a commit and its answer
         self.state = StateLog(self)
         self.logs, self.nodes, self._workers = {}, [], {}
@@ -195,17 +196,7 @@ class World:
             self._make_topic(LETTERS, 1)
 
     def _finish(self):
-        await_finish(self.audit, lambda _: self.topics, self._run_with_operator)
-
-    def _run_with_operator(self, seconds):
-        self.loop.run(self._retry_invalid_delays)
-        self._run_for(seconds)
-
-    def _retry_invalid_delays(self):
-        for info in self.audit.image.queues.values():
-            for account in self.audit.accounts_of(info.queue_id, self.audit.image):
-                for offset in [offset for offset, entry in account.entries.items() if entry.due_ms == INVALID_DUE_MS]:
-                    self._change(info, account, offset, "retry", "")
+        await_finish(self.audit, lambda _: self.topics, self._run_for)
 
     # ---- calls
 
@@ -296,6 +287,8 @@ class World:
         self._make_topic(name, rng.choice((1, 2)))
 
     def _recreate_letters(self, rng):
+        for name in filter(origin_topic, self.audit.image.topic_ids):
+            self._delete_topic(name)
         self._delete_topic(LETTERS)
         if rng.random() < 0.7:
             self._make_topic(LETTERS, rng.choice((1, 2)))
@@ -433,6 +426,14 @@ class World:
     def _retry(self, rng):
         request = v1.RetryJobsRequest(queue=self._any_queue(rng).name, max_jobs=rng.choice((0, 0, 1)))
         self.spawn(self._operate(administration.retry, request))
+
+    def _trim_and_retry(self, rng):
+        """All finished records go, as with `finished_retention_ms`. So jobs come back from their letters."""
+        image = self.audit.image
+        for place in [place for place in self.logs if place[0] in map(image.topic_ids.get, self.topics)]:
+            accounts = [self.audit.account(info.queue_id, *place) for info in image.queues.values()]
+            self.logs[place].trim(min(min(one.entries, default=one.cursor) for one in accounts))
+        self.loop.call_later(rng.random(), self._retry, rng)
 
     def _purge(self, rng):
         (topic_id, index), name = self._any_place(rng), self._any_queue(rng).name

@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.coordinators.queue import administration
+from penstock.node.coordinators.queue import administration, letter_scans
 from penstock.node.coordinators.queue.messages import GIVE_UP
 from penstock.node.coordinators.queue.queue import IDLE_MS
 from penstock.protocol.errors import PenstockError
@@ -49,7 +49,7 @@ def test_a_retry_that_runs_out_of_time_says_so_and_the_next_goes_on(monkeypatch)
         assert not (await retry(s)).more
         assert await finish(s) == JOBS[first.retried :]
 
-    monkeypatch.setattr(administration, "RETRY_LETTERS", 1)
+    monkeypatch.setattr(letter_scans, "READ_LETTERS", 1)
     play(script)
 
 
@@ -62,7 +62,7 @@ def test_a_job_whose_letter_is_not_found_in_time_is_not_called_finished(monkeypa
         assert (await administration.change_jobs(s.coordinator, request, 5.0)).states == ["dead"]
         assert await finish(s) == JOBS[-1:]
 
-    monkeypatch.setattr(administration, "RETRY_LETTERS", 1)
+    monkeypatch.setattr(letter_scans, "READ_LETTERS", 1)
     play(script)
 
 

@@ -3,15 +3,13 @@
 import pytest
 
 from penstock.node.coordinators.queue import queue
-from penstock.node.coordinators.queue.messages import AGAIN, GIVE_UP, WorkerRequest
-from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
-from tests.node.coordinators.queue.stand import DEAD, MAILS, QUEUE, QUEUE_ID, Stand, offsets_of, settlements
+from penstock.node.coordinators.queue.messages import GIVE_UP, WorkerRequest
+from tests.node.coordinators.queue.stand import MAILS, QUEUE, QUEUE_ID, Stand, offsets_of, settlements
 
 
-def waiting(stand, topic_id=MAILS):
+def waiting(stand):
     """Return the list that gets the answer of a call for which there is no job now."""
-    answers = stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "bob", (), (topic_id,), max_jobs=1, wait_ms=60_000))
+    answers = stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "bob", (), (MAILS,), max_jobs=1, wait_ms=60_000))
     stand.run()
     assert not answers
     return answers
@@ -20,29 +18,13 @@ def waiting(stand, topic_id=MAILS):
 @pytest.mark.parametrize(
     "obstacle", [{"max_open": 1}, {"ordered": True, "key_of": lambda _: b"key"}], ids=["max_open", "key"]
 )
-def test_a_call_gets_the_job_that_a_dropped_letter_has_held_up(obstacle):
+def test_a_call_gets_the_job_that_an_unwritten_letter_has_held_up(obstacle):
     stand = Stand(2, dead_letter_topic="dead", **obstacle)
     stand.settle(stand.take(), GIVE_UP)
     answers = waiting(stand)
-    stand.core.on_parcel(stand.parcels[-1], PenstockError(Reason.OUTCOME_UNKNOWN, ""))
+    stand.core.on_parcel(stand.parcels[-1], None)
     stand.run()
-    stand.alter(dead_letter_topic="")
-    stand.wait(queue.PARCEL_PAUSE_MS)
     assert [offsets_of(answer) for answer in answers] == [[1]]
-
-
-def test_a_call_gets_the_room_that_serving_a_later_call_has_made():
-    stand = Stand(1)
-    stand.operate(lambda own: own.meet(stand.image.topics[DEAD]))
-    stand.settle(stand.take(), AGAIN)
-    stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "ada", (), (DEAD,), max_jobs=1))
-    stand.step()
-    stand.core.withdraw(*stand.queue.waiting_calls())  # The record of this topic is read, and nobody takes it.
-    stand.run()
-    stand.alter(max_open=1, max_deliveries=1)
-    answers = waiting(stand, DEAD)
-    waiting(stand)  # For this call, the job that was put back is given up.
-    assert [offsets_of(answer) for answer in answers] == [[0]]
 
 
 def test_a_parcel_for_which_its_step_has_no_room_is_sent_by_the_next(monkeypatch):

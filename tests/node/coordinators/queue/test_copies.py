@@ -36,7 +36,7 @@ def progress(cursor, *offsets, **fields):
 def copy(stand, state, token="one"):
     state[AT].topic = "mails"
     (page,) = pages_of(state.values(), ())
-    stand.operate(partial(copy_state, CopyQueueStateRequest(queue=QUEUE, state=page, tokens={"mails": token})))
+    stand.operate(partial(copy_state, CopyQueueStateRequest(queue=QUEUE, state=page, tokens={"mails": token}), {}))
 
 
 def refusal(call, *arguments):
@@ -93,7 +93,7 @@ def test_rule_80_each_page_moves_the_cursor_only_as_far_as_its_jobs():
     first, second, third = copy_pages(many.values())
 
     def after(page):
-        stand.operate(partial(copy_state, CopyQueueStateRequest(queue=QUEUE, state=page, tokens={"mails": "one"})))
+        stand.operate(partial(copy_state, CopyQueueStateRequest(queue=QUEUE, state=page, tokens={"mails": "one"}), {}))
         stand.replace_coordinator()
         assert list(stand.partition.entries) == [one for one in jobs if one < stand.partition.cursor]
         return stand.partition.cursor // PAGE_JOBS

@@ -9,7 +9,7 @@ from penstock.node.coordinators.queue.reads import QueueRead, ReadKind
 from penstock.protocol.due_times import INVALID_DUE_MS, LAST_MS, due_ms_of
 from penstock.protocol.limits import NOT_BEFORE_HEADER
 from tests.node.coordinators.queue.stand import WALL_MS, Stand, offsets_of
-from tests.node.coordinators.queue.test_jobs import HOUR_MS, change, job_at
+from tests.node.coordinators.queue.test_jobs import HOUR_MS, job_at
 from tests.node.coordinators.queue.test_letters import Letters
 
 LATER_MS = WALL_MS + HOUR_MS
@@ -64,17 +64,11 @@ def test_rule_52_a_job_with_an_invalid_delay_is_a_dead_letter_that_a_retry_gives
     assert stand.retry() == [1]
 
 
-def test_rule_52_without_a_dead_letter_topic_an_invalid_delay_waits_for_an_operator():
+def test_rule_52_an_invalid_delay_is_a_dead_letter_in_a_queue_that_names_no_topic_for_them():
     stand = Stand(3)
     stand.due_of = invalid_at(0, 1)
     assert offsets_of(stand.take()) == [2]
-    stand.replace_coordinator()
-    stand.wait(24 * HOUR_MS)
-    assert offsets_of(stand.take()) == [2]
-    (warning,) = warnings_of(stand)
-    assert warning.startswith("holds back 2 jobs whose header penstock.not-before is not a time")
-    assert change(stand, "retry", 0) == change(stand, "drop", 1) == [("delayed", True)]
-    assert (offsets_of(stand.take()), warnings_of(stand)) == ([0], [])
+    assert [job.offset for order in stand.parcels for job in order.jobs] == [0, 1]
 
 
 def test_an_invalid_delay_is_also_found_on_the_way_to_another_job():

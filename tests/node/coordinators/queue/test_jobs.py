@@ -8,9 +8,9 @@ import pytest
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK
 from penstock.node.coordinators.queue.operations import JobPosition
-from penstock.node.coordinators.queue.partition import Total
 from penstock.node.coordinators.queue.queue import PARCEL_PAUSE_MS, Queue
 from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResult
+from penstock.node.coordinators.queue.state import Total
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1

@@ -202,13 +202,17 @@ def test_a_queue_warns_if_a_restore_has_left_notes_out(monkeypatch):
 
 
 MUTANTS = {
-    "letters outlive a reset": ("reset", "one.offset, _ends_of(search, one.partition)", "one.offset, {}"),
+    "letters outlive a reset": (
+        "reset",
+        "one.offset, _ends_of(search, queue, one.topic_id, one.partition)",
+        "one.offset, {}",
+    ),
     "letters outlive a restore": (
         "_restore_partition",
-        "_ends_of(search, state.partition, job.offset)",
+        "_ends_of(newer, queue, topic.topic_id, state.partition, job.offset)",
         "{}",
     ),
-    "later letters are retired too": ("retryable", "letter.letter_offset >= max(ends)", "not max(ends)"),
+    "later letters are retired too": ("unretired", "letter.letter_offset >= max(ends)", "not max(ends)"),
 }
 
 

@@ -137,25 +137,24 @@ def test_retries_go_first_only_within_their_priority():
     assert [job.deliveries for job in stand.take(5).jobs] == [1, 1, 1, 2, 2]
 
 
-def test_an_ordinary_suspect_waits_for_urgent_jobs_and_is_passed_by_no_ordinary_one():
-    stand = two(lease_ms=1_000)
+def test_an_ordinary_suspect_waits_for_urgent_jobs_and_goes_before_other_ordinary_ones():
+    stand = two(lease_ms=1_000, max_deliveries=3)
     for _ in range(2):
         stand.take(1)
         stand.wait(2_000)
     stand.send("urgent", 2)
-    assert names(stand.take(10, is_busy=True)) == ["urgent"] * 2
+    assert names(stand.take(2, is_busy=True)) == ["urgent"] * 2
     told = stand.take(10, is_busy=True)
     assert (names(told), told.is_suspect) == ([], True)
     assert [job.deliveries for job in stand.take(10).jobs] == [3]
 
 
-def test_an_ordinary_suspect_gets_the_share_of_its_priority():
-    stand = two(lease_ms=1_000, lower_priority_percent=10)
+def test_with_a_share_no_backlog_of_urgent_jobs_starves_an_ordinary_suspect():
+    stand = two(lease_ms=1_000, max_deliveries=3, lower_priority_percent=10)
     for _ in range(2):
         stand.take(1)
         stand.wait(2_000)
     stand.send("urgent", 1_000)
-    assert names(stand.take(100)) == ["urgent"] * 9
     assert [job.deliveries for job in stand.take(100).jobs] == [3]
     assert Counter(names(stand.take(50))) == {"urgent": 45, "ordinary": 5}
 

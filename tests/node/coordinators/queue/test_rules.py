@@ -160,8 +160,9 @@ def test_rule_51_a_record_that_is_put_back_keeps_its_key():
 
 
 def test_rule_51_a_retried_record_waits_for_the_lease_of_its_key():
-    stand = Stand(2, key_of=lambda _: b"a", ordered=True)
+    stand = Stand(2, key_of=lambda _: b"a", ordered=True, dead_letter_topic="dead")
     stand.settle(stand.take(), GIVE_UP)
+    stand.core.on_parcel(stand.parcels[-1], None)
     later = stand.take()
     letter = operations.Letter(0, stand.queue.topics["mails"].source, 0, 0, 100, key_hash(b"a"))
     stand.operate(lambda queue: operations.retry(operations.RetryPiece((DEAD, 0), 0, [letter], 1, 10), queue))
@@ -234,12 +235,12 @@ def test_rule_52_a_new_coordinator_ends_a_backoff_by_right_clocks_or_begins_it_a
 
 def test_rule_53_deliveries_are_counted_across_coordinators_up_to_the_limit():
     stand, counts = Stand(1, max_deliveries=3), []
-    for action in (AGAIN, UNTOUCHED, None, AGAIN):
+    for action in (AGAIN, UNTOUCHED, None, AGAIN, AGAIN):
         taken = stand.take()
-        counts += [job.deliveries for job in taken.jobs]
+        counts += [(job.deliveries, job.lost) for job in taken.jobs]
         stand.replace_coordinator()
         stand.settle(taken, action) if action else stand.wait(EXPIRED_MS)
-    assert counts == [1, 2, 2, 3]
+    assert counts == [(1, 0), (2, 0), (2, 0), (3, 1), (4, 1)]
     assert not stand.take().jobs
 
 

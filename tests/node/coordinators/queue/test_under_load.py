@@ -134,34 +134,23 @@ def test_only_a_job_whose_lease_has_run_out_is_a_suspect():
     stand.settle(stand.take(), AGAIN, [0])
     stand.wait(2 * LEASE_MS)
     assert [(offsets_of(taken), taken.is_suspect) for taken in (stand.take(), stand.take())] == [
-        ([0], False),
         ([1], True),
+        ([0], False),
     ]
 
 
-def test_a_suspect_is_alone_from_its_third_delivery_on_and_waits_for_a_worker_that_is_not_busy():
-    stand = Stand(2)
-    for _ in range(2):
-        taken = stand.take(is_busy=True)
-        assert (offsets_of(taken), taken.is_suspect) == ([0, 1], False)
-        stand.wait(2 * LEASE_MS)
-    answers = [stand.take(is_busy=is_busy) for is_busy in (True, False, True, False, True)]
-    expected = [([], True), ([0], True), ([], True), ([1], True), ([], False)]
-    assert [(offsets_of(taken), taken.is_suspect) for taken in answers] == expected
-    assert answers[1].jobs[0].deliveries == 3
-
-
 def test_a_retried_job_is_no_suspect_until_its_lease_runs_out():
-    stand = Stand(2, max_deliveries=2)
+    stand = Stand(2, max_deliveries=2, dead_letter_topic="dead")
     stand.settle(stand.take(), GIVE_UP)
+    stand.core.on_parcel(stand.parcels[-1], None)
     letters = [operations.Letter(at, stand.queue.topics["mails"].source, 0, at, 100, 0) for at in range(2)]
     stand.operate(lambda queue: operations.retry(operations.RetryPiece((DEAD, 0), 0, letters, 2, 10), queue))
     stand.settle(stand.take(), AGAIN, [0])
     stand.wait(2 * LEASE_MS)
     stand.replace_coordinator()
     assert [(offsets_of(taken), taken.is_suspect) for taken in (stand.take(), stand.take())] == [
-        ([0], False),
         ([1], True),
+        ([0], False),
     ]
 
 
@@ -185,7 +174,7 @@ def test_a_lag_of_leases_moves_their_end_and_its_timer():
 )
 def test_only_jobs_that_a_worker_has_left_unsettled_get_their_last_delivery_alone(reason, calls):
     stand = Stand(3, max_deliveries=3)
-    stand.settle(stand.take(), AGAIN, reason=reason)
     stand.settle(stand.take(), AGAIN)
+    stand.settle(stand.take(), AGAIN, reason=reason)
     stand.replace_coordinator()
-    assert [offsets_of(stand.take()) for _ in range(3)] == calls
+    assert [offsets_of(stand.take(worker=worker)) for worker in ("ada", "bob", "eve")] == calls

@@ -5,7 +5,6 @@ from hypothesis import strategies as st
 
 from penstock.node.coordinators.queue.messages import DONE, NUMBER, Job, WorkerResponse
 from penstock.node.services.coordination.queue_messages import check_take, settlements_of, take_response
-from penstock.raft.metadata.queues import QueueSettings
 from penstock.v1 import queue_service_pb2 as pb
 
 NAMES = {b"a" * 16: "first", b"b" * 16: "second"}
@@ -22,7 +21,8 @@ JOBS = st.builds(
     st.lists(st.tuples(st.text(max_size=3), CONTENT), max_size=2),
     st.just(0),
     st.just(0),
-)
+    st.integers(0, 200),
+).map(lambda job: job._replace(lost=job.lost % job.deliveries))
 
 
 def optional(message, name):
@@ -39,9 +39,10 @@ def test_protobuf_reads_the_jobs(jobs):
         (
             *(job.topic, job.partition, job.offset, job.deliveries, job.time.ToMilliseconds()),
             *(optional(job, "key"), optional(job, "value"), [(one.key, optional(one, "value")) for one in job.headers]),
+            job.lost_deliveries,
         )
         for job in read.jobs
-    ] == [(NAMES[job.topic_id], *job[1:8]) for job in jobs]
+    ] == [(NAMES[job.topic_id], *job[1:8], job.lost) for job in jobs]
 
 
 @given(
@@ -58,12 +59,12 @@ def test_protobuf_reads_the_jobs(jobs):
 def test_each_response_has_its_own_other_fields(responses):
     for results, queue_id, lease_ms, waited_ms, most, is_suspect, has_letters in responses:
         response = WorkerResponse(results, lease_ms=lease_ms, waited_ms=waited_ms, is_suspect=is_suspect)
-        settings = QueueSettings(max_deliveries=most, dead_letter_topic="dead" * has_letters)
+        settings = {"max_deliveries": most, "has_dead_letters": has_letters}
         expected = pb.TakeResponse(results=results, queue_id=queue_id, suspect=is_suspect, max_deliveries=most)
         expected.has_dead_letter_topic, expected.can_watch = has_letters, True
         expected.lease.FromMilliseconds(lease_ms)
         expected.waited.FromMilliseconds(waited_ms)
-        assert take_response(queue_id, response, {}, as_text=False, settings=settings) == expected.SerializeToString()
+        assert take_response(queue_id, response, {}, as_text=False, **settings) == expected.SerializeToString()
 
 
 def test_the_longest_wait_is_cut_short_before_a_proxy_gives_up() -> None:

@@ -70,6 +70,7 @@ class WorkerClient(QueueClient):
             response = await self.call("Settle", pb.SettleRequest(queue=request.queue, settlements=settlements))
             return queue_id, WorkerResponse(response.results)
         take = pb.TakeRequest(queue=request.queue, worker=request.worker, max_jobs=request.max_jobs)
+        take.batch, take.busy = request.is_batch, request.is_busy
         take.topics.extend(self.world.audit.image.topics[topic_id].name for topic_id in request.topic_ids)
         take.settlements.extend(settlements)
         take.lease.FromMilliseconds(request.lease_ms or 1_500)  # a queue that a Take has made has 30 s

@@ -7,6 +7,7 @@ from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.records import QueueLogTable
 from penstock.node.partitions import Partition
 from penstock.node.requests.queues import trimmer
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.raft.metadata.image import QUEUES_TOPIC, queues_index
 from penstock.storage import PartitionKey
 from tests.mutation import applied
@@ -21,6 +22,7 @@ from tests.simulation.queues.world import LETTERS, await_finish
 
 AT_COORDINATOR = "queue"
 """The `who` of a fault that meets the coordinator of a queue."""
+DEFAULT_LETTERS = [dead_letter_topic_of(name, None, topic) for name, topics in QUEUES.items() for topic in topics]
 
 
 class QueueFaults(Faults):
@@ -67,7 +69,7 @@ class Queues(Part):
     """
 
     faults_type = QueueFaults
-    own_topics = JOBS, LETTERS
+    own_topics = JOBS, LETTERS, *DEFAULT_LETTERS
     rests_until = 0.0
 
     def __init__(self, *, workers_each=2, finish_at_rest=True, deletes_finished=False):

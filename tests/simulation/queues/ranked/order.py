@@ -33,7 +33,9 @@ def watched():
 
 
 def _has_at_hand(partition):
-    is_ready = any(partition._may_give(partition.entries[offset]) for offset in partition._contents)
+    """Suspects that are kept apart do not count, since not every worker may have them."""
+    entries = (partition.entries[offset] for offset in partition._contents)
+    is_ready = any(partition._may_give(one) and not partition.queue.suspects.is_kept_apart(one) for one in entries)
     return is_ready or bool(partition.ahead and not partition.is_full)
 
 
@@ -60,10 +62,19 @@ class Watch:
         self._had_at_hand = {one for one in ranks if _has_at_hand(one)}
 
     def on_delivery(self, selection, call, delivery):
-        given = [self._ranks[self._queue.partitions[job.topic_id][job.partition]] for job in delivery.jobs]
+        entries = [self._queue.partitions[job.topic_id][job.partition].entries[job.offset] for job in delivery.jobs]
+        given = [self._ranks[entry.partition] for entry in entries]
         at_hand = {self._ranks[one] for one in self._had_at_hand if one in selection.members and _has_at_hand(one)}
+        if any(self._is_kept_apart(entry) for entry in entries):
+            if min(given) < max(at_hand, default=min(given)) and not self._info.settings.lower_priority_percent:
+                raise Violation("Priority: a suspect has passed a job of a higher priority")
+            return
         self._check_order(given, [self._ranks[one] for one in self._due(selection, call)])
         self._check_share(given, at_hand)
+
+    def _is_kept_apart(self, leased):
+        is_last = leased.deliveries + leased.lost >= self._info.settings.max_deliveries
+        return leased.is_suspect and (leased.limit or is_last)
 
     def _due(self, selection, call):
         """Yield the partitions whose jobs a call must wait for. No limit of a hold can be over so soon."""
