@@ -146,6 +146,10 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         """See Subsystem."""
         return self.mirror_health.conditions
 
+    def costly_conditions(self) -> Iterable[HealthCondition]:
+        """See Subsystem."""
+        return self.coordinators.room.conditions(self._config.node_id)
+
     async def close(self) -> None:
         """See Subsystem."""
         self.coordinators.close()

@@ -32,6 +32,7 @@ from penstock.node.coordinators.group.offsets.commit_validation import (
     check_transaction,
     has_valid_offset,
     in_transaction,
+    is_restore,
     unknown_group,
 )
 from penstock.node.coordinators.group.offsets.committer import (
@@ -44,6 +45,7 @@ from penstock.node.coordinators.group.offsets.offsets_log import LeadershipProof
 from penstock.node.coordinators.group.offsets.records import ClientAssignedGroupRecord, OffsetCommitValue
 from penstock.node.coordinators.group.offsets.staging import TransactionalOffsetManager
 from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable, StagedOffsetTable
+from penstock.node.coordinators.group.offsets.usage import IDLE_MS, GroupUsage
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
@@ -51,9 +53,9 @@ from penstock.node.partitions.transaction_ports import TransactionKey, Transacti
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.process.threads import Work, in_thread
-from penstock.protocol.count_limits import Count, CountLimit, excess
+from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_GROUP_PRODUCERS, MAX_GROUPS
+from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_GROUP_PRODUCERS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
@@ -68,8 +70,6 @@ EXPIRING_GROUPS = 32
 """The number of expired groups that are deleted at a time."""
 NAMED_GROUPS = 20
 """The maximum number of groups named in the log line about a check's expired offsets."""
-CROWDED_RETENTION_MS = 600_000
-"""While there are too many groups, one that has neither members nor offsets is kept only for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +84,7 @@ class GroupCoordinatorDependencies:
     """Creates the manager of the members of the coordinator's groups."""
     commit_timeout_ms: int
     retention_ms: int
+    """How long the offsets of a group without members are kept. 0: as long as their topics."""
     registrar: TransactionRegistrar
     """Registers groups with transaction coordinators, and asks those how transactions have ended."""
     producer_expiry_ms: int
@@ -275,9 +276,7 @@ class GroupCoordinator(BaseCoordinator):
         if group is None and self._is_outside_metadata(request):
             if not has_valid_offset(request, image.topics, may_delete=may_delete):
                 return await self._committer.commit(request, "", may_delete=may_delete)  # without creating the group
-            topics = (image.topics.get(offset.topic_id) for offset in request.offsets)
-            is_restore = all(topic is not None and topic.config.restoring for topic in topics)
-            await self.membership.ensure_group(request.group_id, is_copy=is_restore)
+            await self.membership.ensure_group(request.group_id, is_copy=is_restore(request, image.topics))
         member = None if group is None else group.members.get(request.member_id)
         return await begin(request, "" if member is None else member.client_id)
 
@@ -381,6 +380,28 @@ class GroupCoordinator(BaseCoordinator):
                 self._deleting.discard(group_id)
             raise
 
+    async def delete_if(self, group_id: str, may_go: Callable[[GroupUsage], bool]) -> bool:
+        """Delete a group if nobody uses it, and its usage allows that. Return whether it is, or may be, deleted."""
+        if (usage := self.usage(group_id)) is None or not may_go(usage):
+            return False
+        try:
+            await self.delete(group_id, validate_only=False)
+        except PenstockError as error:
+            LOG.info("the deletion of the idle group %r has failed: %s", group_id, error)
+            return error.reason is Reason.OUTCOME_UNKNOWN
+        return True
+
+    def usage(self, group_id: str) -> GroupUsage | None:
+        """Return how a group was used. None if it is in use, something is being committed, or that cannot be told."""
+        if self.state is not CoordinatorState.ACTIVE or self.membership.is_committing(group_id):
+            return None
+        group = self._unused_group(group_id)
+        return None if group is None else self._housekeeping.usage(group)
+
+    def offset_count(self, group_id: str) -> int:
+        """Return how many committed offsets a group has."""
+        return len(self._housekeeping.of_group(group_id))
+
     def check_unused(self, group_id: str) -> None:
         """Raise GROUP_NOT_EMPTY if the group has members, GROUP_IN_TRANSACTION if it has staged offsets."""
         self.membership.check_unused(group_id)
@@ -426,11 +447,16 @@ class GroupCoordinator(BaseCoordinator):
         self._staging.tick(now_ms)
         self.client_assigned.tick(now_ms, is_serving=self.membership.is_serving())
         if now_ms >= self._expire_ms and (self._expiring is None or self._expiring.done()):
-            self._expire_ms = now_ms + min(EXPIRY_MAX_MS, max(EXPIRY_MIN_MS, self._dependencies.retention_ms // 10))
+            self._expire_ms = now_ms + min(EXPIRY_MAX_MS, max(EXPIRY_MIN_MS, self._empty_group_ms // 10))
             self._expiring = self._spawn(self._expire())
 
+    @property
+    def _empty_group_ms(self) -> int:
+        """How long a group is kept that has neither members nor offsets."""
+        return self._dependencies.retention_ms or IDLE_MS
+
     async def _expire(self) -> None:
-        """Delete expired offsets and groups, unless the clock is not trusted (rule 30)."""
+        """Delete expired offsets and groups that have none, unless the clock is not trusted (rule 30)."""
         wall, pace = self._dependencies.wall, self._dependencies.pace
         await pace.admit(len(self._dependencies.image().groups))
         now_ms, retention_ms = wall.trusted_ms(), self._dependencies.retention_ms
@@ -438,15 +464,18 @@ class GroupCoordinator(BaseCoordinator):
             return
         # A "fence" is a record that keeps late offsets of an ended transaction out of a group (rule 39).
         self._housekeeping.expire_fences(now_ms, self._dependencies.producer_expiry_ms)
-        is_crowded = excess(len(self._dependencies.image().groups), MAX_GROUPS) > 0
-        deletable, idle_ms = [], min(retention_ms, CROWDED_RETENTION_MS) if is_crowded else retention_ms
+
+        def is_empty_and_old(usage: GroupUsage) -> bool:
+            return not usage.has_offsets and usage.last_ms + self._empty_group_ms <= now_ms
+
+        deletable = []
         expired: Counter[str] = Counter()
         for group_id in [group.group_id for group in self._groups() if not group.members]:
-            await pace.admit(MEMBER_ITEMS + len(self._housekeeping.of_group(group_id)))
-            group = self._unused_group(group_id)
-            if group is not None and self._housekeeping.is_deletable(group, now_ms, idle_ms):
-                deletable.append(group_id)
-            elif group is not None:
+            await pace.admit(MEMBER_ITEMS + (self.offset_count(group_id) if retention_ms else 0))
+            if not self.offset_count(group_id):
+                if (usage := self.usage(group_id)) is not None and is_empty_and_old(usage):
+                    deletable.append(group_id)
+            elif retention_ms:
                 expired[group_id] = self._housekeeping.expire(
                     partial(self._unused_group, group_id), now_ms, retention_ms
                 )
@@ -457,7 +486,7 @@ class GroupCoordinator(BaseCoordinator):
             LOG.info(text, expired.total(), len(expired), retention_ms, group_list)
         for first in range(0, len(deletable), EXPIRING_GROUPS):
             group_ids = deletable[first : first + EXPIRING_GROUPS]
-            await asyncio.wait([self._spawn(self._delete_expired(group_id, now_ms, idle_ms)) for group_id in group_ids])
+            await asyncio.gather(*(self.delete_if(group_id, is_empty_and_old) for group_id in group_ids))
 
     def _group(self, group_id: str) -> ConsumerGroupMetadata | None:
         return self._dependencies.image().groups.get(group_id)
@@ -469,15 +498,3 @@ class GroupCoordinator(BaseCoordinator):
         except PenstockError:
             return None
         return self._group(group_id)
-
-    async def _delete_expired(self, group_id: str, now_ms: int, idle_ms: int) -> None:
-        """Delete the group, unless something has been committed since the check, or is being committed."""
-        group = self._group(group_id)
-        if group is None or not self._housekeeping.is_deletable(group, now_ms, idle_ms):
-            return
-        if self.membership.is_committing(group_id):
-            return
-        try:
-            await self.delete(group_id, validate_only=False)
-        except PenstockError as error:
-            LOG.info("the expired group %r was not deleted: %s", group_id, error)

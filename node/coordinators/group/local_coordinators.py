@@ -7,6 +7,7 @@ from penstock.node.coordinators.group.client_assigned.core import ClientAssigned
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.group.membership.join_request import check_group_id
 from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
+from penstock.node.coordinators.group.room import GroupRoomMaker
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, CoordinatorKind
 from penstock.node.coordinators.internal_log.local_coordinators import LocalCoordinators as Local
@@ -23,6 +24,17 @@ class LocalGroupCoordinators(Local[GroupCoordinator]):
         super().__init__(
             _GROUPS, host, lambda partition, leader_epoch: GroupCoordinator(partition, leader_epoch, dependencies)
         )
+        self.room = GroupRoomMaker(self.all, dependencies)
+
+    def tick(self, now_ms: int) -> None:
+        """See LocalCoordinators."""
+        super().tick(now_ms)
+        self.room.tick(now_ms)
+
+    def close(self) -> None:
+        """See LocalCoordinators."""
+        self.room.close()
+        super().close()
 
     def find(self, group_id: str) -> GroupCoordinator:
         """Return the group's coordinator if it is on this node and serves.

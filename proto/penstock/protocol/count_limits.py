@@ -47,7 +47,7 @@ class CountLimit(Enum):
         "groups",
         (
             "delete those that are not used (`penstock group list --state empty`, `penstock group delete GROUP`), or "
-            "lower limits.offsets_retention_ms"
+            "let them expire with limits.offsets_retention_ms"
         ),
         True,
     )

@@ -12,6 +12,7 @@ from penstock.node.coordinators.group.offsets.commit_validation import in_transa
 from penstock.node.coordinators.group.offsets.committer import PendingOffsetCommit, Settled
 from penstock.node.coordinators.group.offsets.offsets_log import OffsetsBatchBuilder
 from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, OffsetsRecord
+from penstock.node.coordinators.group.offsets.usage import with_first_copy
 from penstock.node.coordinators.internal_log.log import CoordinatorLogWrite
 from penstock.node.process.clock import wall_ms
 from penstock.protocol.errors import PenstockError
@@ -114,7 +115,8 @@ class CopiedOffsetsWrite:
             elif partition in staged:
                 self._refused[index] = in_transaction(call.group_id)
             else:
-                records.append(OffsetCommitRecord(call.group_id, partition, commit if commit.offset >= 0 else None))
+                value = with_first_copy(commit, stored) if commit.offset >= 0 else None
+                records.append(OffsetCommitRecord(call.group_id, partition, value))
         return records
 
     def on_result(self, error: PenstockError | None) -> bool:

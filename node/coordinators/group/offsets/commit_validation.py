@@ -52,6 +52,12 @@ def offset_errors(
     return errors
 
 
+def is_restore(request: OffsetsRequest, topics: Mapping[bytes, TopicInfo]) -> bool:
+    """Return whether all offsets are of topics that are being restored."""
+    named = (topics.get(offset.topic_id) for offset in request.offsets)
+    return all(topic is not None and topic.config.restoring for topic in named)
+
+
 def has_valid_offset(request: OffsetsRequest, topics: Mapping[bytes, TopicInfo], *, may_delete: bool = False) -> bool:
     """Return whether at least one offset is valid. Raises INVALID_ARGUMENT as `check_request` does."""
     check_request(request)

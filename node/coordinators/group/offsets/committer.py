@@ -18,6 +18,7 @@ from penstock.node.coordinators.group.offsets.commit_validation import (
     NOT_OWNED,
     OffsetsRequest,
     check_request,
+    is_restore,
     offset_errors,
     unknown_topic,
 )
@@ -26,6 +27,7 @@ from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWrite
 from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, OffsetsRecord
 from penstock.node.coordinators.group.offsets.staging_rules import GroupOffsetsView
 from penstock.node.coordinators.group.offsets.table import is_stale
+from penstock.node.coordinators.group.offsets.usage import with_first_commit
 from penstock.node.coordinators.internal_log.log import CoordinatorLogWrite
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.protocol.errors import PenstockError, to_status
@@ -87,6 +89,8 @@ class PendingOffsetCommit:
         """Whether negative offsets are accepted. They delete the committed ones."""
         self.beside_owner = False
         """Whether the member may commit for partitions that it does not own."""
+        self.is_restore = False
+        """Whether the offsets come from a backup, so that the group was used before."""
         self.members: Container[str] = ()
         """The ids of the group's members when the request came."""
         self.answer: asyncio.Future[list[pb.OffsetCommitResult]] = asyncio.get_running_loop().create_future()
@@ -179,6 +183,7 @@ class OffsetCommitWrite:
                 text = f"a commit with a higher sequence than {commit.sequence} has already been accepted"
                 self._stale[index] = PenstockError(Reason.STALE_COMMIT, text)
             else:
+                commit = with_first_commit(commit, replaced, is_restored=call.is_restore)
                 value = with_former_commits(commit, replaced, call.members) if commit.offset >= 0 else None
                 records.append(OffsetCommitRecord(call.group_id, partition, value))
         return records
@@ -277,6 +282,7 @@ class OffsetCommitHandler:
             call = PendingOffsetCommit(request, client_id, wall_ms(), self.membership.commit_ended)
             call.may_be_beyond_end, call.may_delete, call.beside_owner = may_be_beyond_end, may_delete, beside_owner
             call.members = self.member_ids(request.group_id)
+            call.is_restore = not request.member_id and is_restore(request, self._image().topics)
             return call
 
         return self.begin(request, new_call, beside_members=beside_members)

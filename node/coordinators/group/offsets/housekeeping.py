@@ -19,6 +19,7 @@ from penstock.node.coordinators.group.offsets.records import (
     rebalance_of,
 )
 from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable
+from penstock.node.coordinators.group.offsets.usage import GroupUsage
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 
@@ -100,6 +101,10 @@ class OffsetHousekeeper:
         """Return the groups that have durable committed offsets in a topic."""
         return [group_id for group_id in self._table.groups_in(topic_id) if group_id not in self._deleted]
 
+    def usage(self, group: ConsumerGroupMetadata) -> GroupUsage | None:
+        """See CommittedOffsetTable.usage. None also while the table has the records of a former group of this name."""
+        return None if group.group_id in self._deleted else self._table.usage(group)
+
     def record_rebalance(self, group: ConsumerGroupMetadata) -> None:
         """Add the group's generation to the history, and delete the oldest entries above the limit."""
         record = rebalance_of(group)
@@ -167,10 +172,6 @@ class OffsetHousekeeper:
                 self.delete_topics(topic_ids)
 
         self._log.submit_internal(_HousekeepingWrite(portion, go_on, must_retry=True))
-
-    def is_deletable(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> bool:
-        """Return whether an empty group has passed its retention time and has no offsets left."""
-        return self._table.is_deletable(group, now_ms, retention_ms)
 
     def expire_fences(self, now_ms: int, expiry_ms: int) -> None:
         """Delete the old fences: records that keep late offsets of an ended transaction out of a group (rule 39)."""

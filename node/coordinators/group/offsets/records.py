@@ -97,6 +97,10 @@ class OffsetCommitValue(NamedTuple):
     """Whether a mirror has copied the offset."""
     former: tuple[FormerCommit, ...] = ()
     """The last commits of other members, the latest first (see former_owners.py)."""
+    first_commit_ms: int = 0
+    """When the partition was first committed, or 0 if that is not known (see usage.py)."""
+    first_member_id: str | None = None
+    """Who made that commit, unless it was `member_id`."""
 
 
 class MemberPartitionCount(NamedTuple):
@@ -210,7 +214,7 @@ def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
 
 
 def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
-    offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin, former = commit
+    offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin, former, *_ = commit
     return pb.CommitValue(
         offset=offset,
         leader_epoch=leader_epoch,
@@ -222,6 +226,8 @@ def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
         sequence=sequence,
         origin=origin,
         former=[pb.FormerCommit(member_id=one.member_id, offset=one.offset) for one in former] if former else None,
+        first_commit_ms=commit.first_commit_ms,
+        first_member_id=commit.first_member_id,
     )
 
 
@@ -322,6 +328,8 @@ def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
         message.sequence,
         message.origin,
         tuple(FormerCommit(one.member_id, one.offset) for one in message.former) if message.former else (),
+        message.first_commit_ms,
+        message.first_member_id if message.HasField("first_member_id") else None,
     )
 
 

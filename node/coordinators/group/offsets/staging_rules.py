@@ -25,6 +25,7 @@ from penstock.node.coordinators.group.offsets.table import (
     is_overtaken,
     is_stale,
 )
+from penstock.node.coordinators.group.offsets.usage import with_first_commit
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.count_limits import CountLimit
 from penstock.protocol.errors import PenstockError
@@ -169,7 +170,8 @@ def end(  # noqa: PLR0913 - it takes each fact that it decides on
         settled += 1
         replaced = view.committed(group_id, partition)
         if partition.topic_id in topics and not is_stale(replaced, commit):
-            value = with_former_commits(commit._replace(commit_time_ms=now_ms), replaced, members)
+            value = with_first_commit(commit._replace(commit_time_ms=now_ms), replaced)
+            value = with_former_commits(value, replaced, members)
             records.append(OffsetCommitRecord(group_id, partition, value))
     return TransactionEndRecords([*records, fence(group_txn, now_ms)])
 

@@ -22,6 +22,7 @@ from penstock.node.coordinators.group.offsets.records import (
     StagedTransactionOffsets,
     has_members,
 )
+from penstock.node.coordinators.group.offsets.usage import GroupHistory, GroupUsage, usage_of
 from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 
@@ -131,8 +132,8 @@ class _GroupOffsetsAndHistory:
     """One group's committed offsets, and the generations in its history."""
 
     commits: dict[GroupPartition, OffsetCommitValue] = field(default_factory=dict)
-    generations: set[int] = field(default_factory=set)
-    """Generations whose rebalance is in the log."""
+    generations: dict[int, int] = field(default_factory=dict)
+    """Generations whose rebalance is in the log, and the number of members in each."""
 
 
 class CommittedOffsetTable:
@@ -166,9 +167,9 @@ class CommittedOffsetTable:
         if isinstance(record, OffsetCommitRecord):
             self._apply_commit(group.commits, record)
         elif record.rebalance is None:
-            group.generations.discard(record.generation)
+            group.generations.pop(record.generation, None)
         else:
-            group.generations.add(record.generation)
+            group.generations[record.generation] = len(record.rebalance.members)
         if not group.commits and not group.generations:
             del self._groups[record.group_id]
 
@@ -239,7 +240,21 @@ class CommittedOffsetTable:
     def generations(self, group_id: str) -> Collection[int]:
         """Return the generations of a group whose rebalance is in the log."""
         group = self._groups.get(group_id)
-        return frozenset() if group is None else group.generations
+        return frozenset() if group is None else group.generations.keys()
+
+    def usage(self, group: ConsumerGroupMetadata) -> GroupUsage | None:
+        """Return how a group was used, or None while it has members or a transaction has staged offsets in it."""
+        saved = self.client_assigned.get(group.group_id) or ClientAssignedGroupRecord(group.group_id, None)
+        if group.members or not group.emptied_ms or has_members(saved) or self.staged.open_in(group.group_id):
+            return None
+        stored = self._groups.get(group.group_id) or _GroupOffsetsAndHistory()
+        history = GroupHistory(
+            group.generation,
+            stored.generations,
+            0 if saved.group is None else saved.group.generation,
+            max(group.emptied_ms, saved.saved_ms),
+        )
+        return usage_of(stored.commits.values(), history)
 
     # ---- tombstones
 
@@ -259,8 +274,7 @@ class CommittedOffsetTable:
 
         The latest GENERATIONS_KEPT stay.
         """
-        group = self._groups.get(group_id)
-        logged = set() if group is None else group.generations
+        logged = set(self.generations(group_id))
         old = sorted(logged | {generation})[:-GENERATIONS_KEPT]
         return [RebalanceRecord(group_id, gone, None) for gone in old if gone in logged]
 
@@ -288,11 +302,6 @@ class CommittedOffsetTable:
         commits = self.of_group(group.group_id)
         old = [partition for partition, commit in commits.items() if commit.commit_time_ms + retention_ms <= now_ms]
         return self._tombstones(group.group_id, old)
-
-    def is_deletable(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> bool:
-        """Return whether an empty group is to be deleted: its retention time is over and it has no offsets."""
-        has_offsets = self.of_group(group.group_id) or self.staged.open_in(group.group_id)
-        return self._has_expired(group, now_ms, retention_ms) and not has_offsets
 
     def _has_expired(self, group: ConsumerGroupMetadata, now_ms: int, retention_ms: int) -> bool:
         """Return whether the group has had no members for the retention time."""

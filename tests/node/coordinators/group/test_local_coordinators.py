@@ -43,6 +43,7 @@ from penstock.node.partitions.transaction_ports import (
     TransactionRegistrar,
     TransactionRegistrationStatus,
 )
+from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
 from penstock.node.services.coordination.group_service import reset_offsets
 from penstock.protocol.batch import NewRecord, build, header_of
@@ -690,8 +691,8 @@ async def test_a_coordinator_that_fails_gives_up_its_leadership(
 async def test_groups_without_members_and_offsets_make_room(
     node: Node, monkeypatch: pytest.MonkeyPatch, most: int, idle_ms: int, deleted: list[str]
 ) -> None:
-    monkeypatch.setattr("penstock.node.coordinators.group.coordinator.MAX_GROUPS", most)
-    monkeypatch.setattr("penstock.node.coordinators.group.coordinator.CROWDED_RETENTION_MS", 1_000)
+    monkeypatch.setattr("penstock.node.coordinators.group.room.MAX_GROUPS", most)
+    monkeypatch.setattr("penstock.node.coordinators.group.room.CROWDED_RETENTION_MS", 1_000)
     node.partition.holds(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4, commit_time_ms=WALL_MS)))
     coordinator = await leading(node, image_of(groups=("g", "idle")))
     node.now_ms = WALL_MS + idle_ms
@@ -700,6 +701,35 @@ async def test_groups_without_members_and_offsets_make_room(
         await asyncio.sleep(0)
     assert [change.group_id for change in node.proposed if change.delete] == deleted
     assert list(coordinator.offsets("g")) == [PARTITION]
+
+
+async def test_a_group_that_makes_room_with_its_offsets_is_reported(
+    node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The group that commits between the choice and its removal stays, and is not reported."""
+    monkeypatch.setattr("penstock.node.coordinators.group.room.MAX_GROUPS", 1)
+    monkeypatch.setattr("penstock.node.coordinators.group.room.EXPIRING_GROUPS", 1)
+    once = OffsetCommitValue(4, commit_time_ms=WALL_MS, first_commit_ms=WALL_MS)
+    node.partition.holds(*(OffsetCommitRecord(group, PARTITION, once) for group in "agz"))
+    coordinator = await leading(node, image_of(groups="agz"))
+    node.now_ms = WALL_MS + 7 * 86_400_000
+    room = node.coordinators.room
+    room.tick(0)
+    await until(lambda: node.proposed)
+    await coordinator.commit_outside_stream(committing(9))
+    node.show(image_of(groups="gz"))
+    node.answering.set()
+    await until(lambda: len(node.proposed) > 1)
+    assert [change.group_id for change in node.proposed] == ["a", "z"]
+    node.show(image_of(groups="g"))
+    await until(lambda: len(caplog.messages) == 2)
+    assert [line.rpartition(": ")[2] for line in caplog.messages] == ["'a'", "'z'"]
+    (warning,) = room.conditions(1)
+    assert warning.reason == "GROUPS_REMOVED"
+    assert "2 group(s)" in warning.message
+    assert "last 'z', because the cluster's limit of groups was near" in warning.message
+    room.tick(monotonic_ms() + 86_400_000)
+    assert not list(room.conditions(1))
 
 
 async def test_the_producers_of_a_group_are_counted(node: Node) -> None:

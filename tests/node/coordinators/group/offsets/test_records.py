@@ -36,6 +36,8 @@ COMMITS = st.builds(
     UNSIGNED,
     st.sampled_from(pb.CommitOrigin.values()),
     st.lists(st.builds(FormerCommit, TEXTS, UNSIGNED), max_size=2).map(tuple),
+    UNSIGNED,
+    st.none() | TEXTS,
 )
 PARTITIONS = st.builds(GroupPartition, st.binary(min_size=16, max_size=16), st.integers(0, 2**32 - 1))
 REBALANCES = st.builds(

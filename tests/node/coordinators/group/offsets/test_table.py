@@ -137,11 +137,10 @@ def test_offsets_expire_after_the_group_became_empty_and_after_their_own_commit(
     assert table.expired_offsets(empty, now_ms=1_199, retention_ms=1_000) == []
     assert table.expired_offsets(empty, now_ms=1_200, retention_ms=1_000) == [first]
     assert table.expired_offsets(empty, now_ms=1_300, retention_ms=1_000) == [first, second]
-    assert not table.is_deletable(empty, now_ms=1_300, retention_ms=1_000)
+    assert table.usage(empty).has_offsets
     for record in (first, second):
         table.apply(record)
-    assert table.is_deletable(empty, now_ms=1_300, retention_ms=1_000)
-    assert not table.is_deletable(empty, now_ms=1_199, retention_ms=1_000)
+    assert (table.usage(empty).has_offsets, table.usage(empty).last_ms) == (False, 200)
 
 
 def test_a_group_with_members_keeps_its_offsets() -> None:
@@ -149,7 +148,7 @@ def test_a_group_with_members_keeps_its_offsets() -> None:
     members = {"m": GroupMemberInfo("m")}
     group = ConsumerGroupMetadata("a", group_epoch=1, members=members)
     assert table.expired_offsets(group, now_ms=10**12, retention_ms=1) == []
-    assert not table.is_deletable(group, now_ms=10**12, retention_ms=1)
+    assert table.usage(group) is None
 
 
 def test_a_commit_that_another_one_of_its_member_overtook_is_stale() -> None:
