@@ -153,8 +153,9 @@ groups:
         annotations:
           summary: "One of a hundred batches waits more than a second in {{ $labels.job }}"
           description: "Compare the latencies of commits and replication, and the lag of the event loop."
+      # The groups of programs that make a new one for each run are finished, and fall behind for ever.
       - alert: PenstockGroupBehind
-        expr: max by (job, group, topic) (penstock_group_lag_seconds) > 600
+        expr: max by (job, group, topic) (penstock_group_lag_seconds unless on (job, instance, group) penstock_group_finished == 1) > 600
         for: 15m
         labels: {severity: warning}
         annotations:

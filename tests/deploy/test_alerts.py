@@ -107,6 +107,7 @@ def well(tmp_path_factory: pytest.TempPathFactory) -> Page:
             consumer.commit()
         late = {'penstock_group_lag_seconds{group="bills",topic="orders"}', 'penstock_queue_waiting_jobs{queue="work"}'}
         wait_until(lambda: late <= scrape().keys(), what="the lag and the jobs are counted")
+        wait_until(lambda: scrape()['penstock_group_finished{group="bills"}'], what="the group's run has ended")
         page = scrape()
     # A busy machine may cause warnings. The clock of promtool begins at 0.
     calm = {series: value for series, value in page.items() if not series.startswith("penstock_health_problems")}
@@ -280,7 +281,7 @@ def gauges(well: Page, certificate: Page) -> dict[str, Case]:
         "PenstockStoreFull": (5, with_series(well, 'penstock_store_state{state="full"}', 1)),
         "PenstockStoreNearlyFull": (15, with_series(well, 'penstock_store_state{state="nearly_full"}', 1)),
         "PenstockCertificateEnded": (31, well | changed(certificate, penstock_certificate_end_time_seconds=30 * 60)),
-        "PenstockGroupBehind": (20, changed(well, penstock_group_lag_seconds=601)),
+        "PenstockGroupBehind": (20, changed(well, penstock_group_lag_seconds=601, penstock_group_finished=0)),
         "PenstockQueueBehind": (20, old_jobs),
         "PenstockMirrorBehind": (10, well | mirrored(mirror.MIRROR_STATUS_FOLLOWING)),
         "PenstockTransactionStuck": (6, changed(well, penstock_transaction_ending_seconds=11)),
@@ -292,6 +293,7 @@ def gauges(well: Page, certificate: Page) -> dict[str, Case]:
         "PenstockMetricsLeftOut": (10, with_series(well, 'penstock_metrics_left_out{kind="groups"}', 1)),
     }
     quiet = {
+        "a group that was used once falls behind": changed(well, penstock_group_lag_seconds=601),
         "all jobs are delayed": changed(old_jobs, penstock_queue_delayed_jobs=2),
         "a mirror's first copy": well | mirrored(mirror.MIRROR_STATUS_FIRST_COPY),
         "a quota has room": well | quota(79, 100),

@@ -3,6 +3,8 @@
 The leaders of their partitions must be asked for that, so the work has a limit: one round at a time, each for a limited
 number of partitions, and rarely unless somebody reads the metrics. The groups measured longest ago come first.
 Groups that are left out of the metrics are measured too, so that one comes in when its lag grows.
+
+Abandoned groups are neither measured nor shown, so those of programs that make one for each run do not pile up here.
 """
 
 import asyncio
@@ -12,6 +14,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
+from penstock.node.coordinators.group.offsets.usage import IDLE_MS, GroupUsage
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
@@ -75,6 +78,7 @@ class _Measurement(NamedTuple):
     backlog: Backlog
     """The lag in all topics together."""
     standstills: Mapping[_Position, _Standstill]
+    is_finished: bool = False
 
 
 _UNMEASURED = _Measurement(float("-inf"), (), Backlog(), {})
@@ -100,14 +104,26 @@ class GroupLagMonitor:
         self._measured: dict[str, _Measurement] = {}
         self._chosen: set[str] = set()
         """The groups that are shown if there are too many for all."""
+        self._still_used: set[str] = set()
+        """The groups that have long been empty in the metadata, but were not abandoned at the last round."""
         self._round: asyncio.Task[None] | None = None
 
     def groups(self) -> list[ConsumerGroupMetadata]:
         """Return the groups that this node coordinates."""
         return sorted(self._image().groups_led_by(self._node_id), key=attrgetter("group_id"))
 
+    def watched(self, groups: Iterable[ConsumerGroupMetadata]) -> list[ConsumerGroupMetadata]:
+        """Return those of this node's groups that are not abandoned."""
+        now_ms = wall_ms()
+        return [one for one in groups if not _is_long_empty(one, now_ms) or one.group_id in self._still_used]
+
+    def is_finished(self, group: ConsumerGroupMetadata) -> bool:
+        """Return whether a group's only run had ended when its lag was measured."""
+        return not group.members and self._measured.get(group.group_id, _UNMEASURED).is_finished
+
     def chosen(self, groups: Sequence[ConsumerGroupMetadata]) -> Sequence[ConsumerGroupMetadata]:
         """Return those of this node's groups that have metrics."""
+        groups = self.watched(groups)
         return groups if len(groups) <= MAX_GROUPS else [one for one in groups if one.group_id in self._chosen]
 
     def begin(self, *, is_read: bool = False) -> None:
@@ -143,7 +159,8 @@ class GroupLagMonitor:
             self._round.cancel()
 
     async def _measure(self) -> None:
-        group_ids = [group.group_id for group in self.groups()]
+        await self._find_still_used()
+        group_ids = [group.group_id for group in self.watched(self.groups())]
         self._measured = {group_id: self._measured[group_id] for group_id in group_ids if group_id in self._measured}
         self._choose()
         await self._measure_some([group_id for group_id in group_ids if group_id in self._chosen])
@@ -151,15 +168,31 @@ class GroupLagMonitor:
             await self._measure_some(left_out)
             self._choose()
 
+    async def _find_still_used(self) -> None:
+        now_ms, pace, still_used = wall_ms(), LoopWorkBudget(), set()
+        for group_id in [one.group_id for one in self.groups() if _is_long_empty(one, now_ms)]:
+            try:
+                coordinator = self._coordinators.find(group_id)
+            except PenstockError:  # it moves or loads
+                still_used |= self._still_used & {group_id}
+                continue
+            if (usage := coordinator.usage(group_id)) is None or not usage.is_abandoned(now_ms):
+                still_used.add(group_id)
+            await pace.admit(GROUP_ITEMS + coordinator.offset_count(group_id))
+        self._still_used = still_used
+
     def _choose(self) -> None:
-        groups = self.groups()
+        groups = self.watched(self.groups())
         if len(groups) <= MAX_GROUPS:
             self._chosen = {group.group_id for group in groups}
             return
         with_members = {one.group_id for one in groups if one.members} | set(
             self._coordinators.client_assigned_groups()
         )
-        backlogs = {one.group_id: self._measured.get(one.group_id, _UNMEASURED).backlog for one in groups}
+        backlogs = {
+            one.group_id: Backlog() if self.is_finished(one) else self._measured.get(one.group_id, _UNMEASURED).backlog
+            for one in groups
+        }
         urgencies = {name: backlog.urgency(has_members=name in with_members) for name, backlog in backlogs.items()}
         self._chosen = choose(urgencies, MAX_GROUPS, self._image().prefix_quotas)
 
@@ -170,18 +203,19 @@ class GroupLagMonitor:
                 return
             try:
                 rows = await self._rows(group_id)
+                usage = self._usage(group_id)
             except PenstockError as error:  # the coordinator moves or loads
                 _log.debug("the lag of group %r cannot be measured now: %s", group_id, error)
                 continue
             partitions_left -= max(1, len(rows))
             await pace.admit(GROUP_ITEMS * (1 + len(rows)))
-            self._note(group_id, rows)
+            self._note(group_id, rows, is_finished=usage is not None and usage.is_finished)
 
-    def _note(self, group_id: str, rows: list[pb.GroupPartition]) -> None:
+    def _note(self, group_id: str, rows: list[pb.GroupPartition], *, is_finished: bool) -> None:
         former, lags = self._measured.get(group_id, _UNMEASURED), _by_topic(rows)
         size, age_s = sum(lag.records for lag in lags), max((lag.seconds or 0.0 for lag in lags), default=0.0)
         backlog = Backlog(size, age_s) if former is _UNMEASURED else former.backlog.then(size, age_s)
-        self._measured[group_id] = _Measurement(loop_s(), lags, backlog, self._standstills(former, rows))
+        self._measured[group_id] = _Measurement(loop_s(), lags, backlog, self._standstills(former, rows), is_finished)
 
     def _standstills(self, former: _Measurement, rows: list[pb.GroupPartition]) -> dict[_Position, _Standstill]:
         """Track where a group lags. Only owned partitions count, except in classic groups, which record no owners."""
@@ -193,6 +227,9 @@ class GroupLagMonitor:
                 standstills[position] = first._replace(has_grown=row.lag > first.first_lag)
         return standstills
 
+    def _usage(self, group_id: str) -> GroupUsage | None:
+        return self._coordinators.find(group_id).usage(group_id)
+
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
         """Partitions without a leader are not asked for: each group's wait for one would hold up all other groups."""
         image = self._image()
@@ -201,6 +238,10 @@ class GroupLagMonitor:
         led = [row for row in rows if _has_leader(image, row)]
         await add_lag(group_id, led, self._leaders, self._times, wall_ms(), TIMEOUT_S)
         return rows
+
+
+def _is_long_empty(group: ConsumerGroupMetadata, now_ms: int) -> bool:
+    return 0 < group.emptied_ms <= now_ms - IDLE_MS
 
 
 def _has_leader(image: MetadataImage, row: pb.GroupPartition) -> bool:

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from penstock.node.coordinators.group.offsets.usage import DAY_MS, GroupUsage, Runs
+from penstock.node.process.clock import wall_ms
 from penstock.node.services.health import group_lags as module
 from penstock.node.services.health.group_lags import GroupLagMonitor, TopicLag
 from penstock.raft.metadata.image import NO_LEADER, ConsumerGroupMetadata, GroupPartition
@@ -23,8 +25,10 @@ class Lags(GroupLagMonitor):
     measured = 0
 
     def groups(self) -> list[ConsumerGroupMetadata]:
-        group: Any = type("Group", (), {"group_id": "g"})()
-        return [group]
+        return [ConsumerGroupMetadata("g", 1)]
+
+    def _usage(self, group_id: str) -> None:
+        return None
 
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
         self.measured += 1
@@ -80,7 +84,7 @@ async def test_groups_with_members_or_a_growing_lag_displace_others(monkeypatch:
     lag_of = dict.fromkeys(["a", "b", "c", "d", "x-classic", "y-members", "z-died"], 1)
     member: Any = {"m": None}
 
-    class Crowded(GroupLagMonitor):
+    class Crowded(Lags):
         def groups(self) -> list[ConsumerGroupMetadata]:
             return [ConsumerGroupMetadata(name, 1, members=member if name == "y-members" else {}) for name in lag_of]
 
@@ -93,6 +97,32 @@ async def test_groups_with_members_or_a_growing_lag_displace_others(monkeypatch:
         await lags._measure()
         shown.append([one.group_id for one in lags.chosen(lags.groups())])
     assert shown == [["a", "b", "x-classic", "y-members"], *2 * [["a", "x-classic", "y-members", "z-died"]]]
+
+
+async def test_a_group_that_was_used_once_is_finished_and_has_no_metrics_after_seven_days() -> None:
+    today_ms, old_ms = wall_ms(), wall_ms() - 8 * DAY_MS
+    usages = {
+        "in-use": None,
+        "monthly": GroupUsage(Runs.SEVERAL, 1, old_ms, has_offsets=True),
+        "old-run": GroupUsage(Runs.ONE, old_ms, old_ms, has_offsets=True),
+        "old-restored": GroupUsage(Runs.UNKNOWN, 0, old_ms, has_offsets=True),
+        "todays-run": GroupUsage(Runs.ONE, today_ms, today_ms, has_offsets=True),
+    }
+
+    class Idle(GroupLagMonitor):
+        def groups(self) -> list[ConsumerGroupMetadata]:
+            return [ConsumerGroupMetadata(name, 1, emptied_ms=old_ms) for name in usages]
+
+        async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
+            assert not group_id.startswith("old")
+            return []
+
+    coordinator = SimpleNamespace(usage=usages.get, offset_count=lambda _: 1)
+    parts: Any = None, SimpleNamespace(find=lambda _: coordinator), None, None
+    lags = Idle(1, *parts)
+    await lags._measure()
+    shown = {one.group_id: lags.is_finished(one) for one in lags.chosen(lags.groups())}
+    assert shown == {"in-use": False, "monthly": False, "todays-run": True}
 
 
 async def test_a_partition_without_a_leader_holds_up_no_measurement() -> None:
