@@ -1,0 +1,115 @@
+"""Deliberate bugs in the keeping and removing of idle groups. Each must cause its violation in the world of a seed."""
+
+from penstock.node.cluster.clock_trust import ClockSkewDetector
+from penstock.node.coordinators.group import room
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.group.offsets import records, usage
+from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from tests.mutation import Edit, Mutant
+from tests.simulation.idle_groups.world import failure_of
+
+ROOMY, AT_QUOTA, AT_LIMIT = range(3)
+STAY = "OffsetsStay"
+
+
+def _mutant(name, what, seed, shows, *changes):
+    return Mutant(name, "ADR 21", what, changes, worlds=failure_of, budget=1, first_seed=seed, shows=(shows,))
+
+
+MUTANTS = [
+    _mutant(
+        "offsets expire",
+        "offsets expire after 7 days, although no limit is set",
+        ROOMY,
+        STAY,
+        Edit(GroupCoordinator, "_expire", "self._dependencies.retention_ms", "self._empty_group_ms"),
+    ),
+    _mutant(
+        "always crowded",
+        "groups make room far from any limit",
+        ROOMY,
+        STAY,
+        Edit(room, "excesses", "excess(len(image.groups), MAX_GROUPS)", "len(image.groups)"),
+    ),
+    _mutant(
+        "neighbours make room",
+        "groups of other prefixes go for a team's quota",
+        AT_QUOTA,
+        STAY,
+        Edit(room, "choose_removals", " if name.startswith(prefix)", ""),
+        Edit(room.GroupRoomMaker, "_make_room", "name.startswith(prefixes)", "True"),
+    ),
+    _mutant(
+        "second runs are not seen",
+        "a group that was joined again counts as used once",
+        AT_LIMIT,
+        STAY,
+        Edit(usage, "_has_rejoined", "return True", "pass"),
+        Edit(usage, "_was_taken_over", "span_ms >= SERVICE_MS", "False"),
+    ),
+    _mutant(
+        "first commits are not stored",
+        "after a restart, a group that never had members does not count as used once",
+        AT_QUOTA,
+        "RoomIsMade",
+        Edit(records, "_commit_message", "commit.first_commit_ms", "0"),
+    ),
+    _mutant(
+        "each commit is the first",
+        "a program that commits without joining always counts as used once",
+        AT_QUOTA,
+        STAY,
+        Edit(usage, "with_first_commit", "_first_commit_ms(replaced)", "commit.commit_time_ms"),
+    ),
+    _mutant(
+        "restored groups are new",
+        "a restored group counts as used once",
+        AT_QUOTA,
+        STAY,
+        Edit(usage, "with_first_commit", "if is_restored", "if False"),
+    ),
+    _mutant(
+        "renamed groups are new",
+        "a group that has got its offsets from an operator counts as used once after a run",
+        AT_QUOTA,
+        STAY,
+        Edit(usage, "_was_taken_over", '"" in member_ids or ', ""),
+    ),
+    _mutant("idle for five days", "groups go too early", AT_LIMIT, STAY, (usage, "IDLE_MS", 5 * usage.DAY_MS)),
+    _mutant(
+        "room by any clock",
+        "a node judges by a clock that has jumped",
+        AT_LIMIT,
+        STAY,
+        Edit(RetentionClock, "trusted_ms", "self.is_trusted()", "True"),
+        Edit(ClockSkewDetector, "corrected", "self.agreed(wall_ms, monotonic_ms)", "wall_ms"),
+    ),
+    _mutant(
+        "no room for quotas",
+        "groups fill their team's quota",
+        AT_QUOTA,
+        "RoomIsMade",
+        Edit(room, "excesses", "limited_prefixes(image, QuotaKey.GROUPS)", "[]"),
+    ),
+    _mutant(
+        "all go at once",
+        "more groups go than the excess",
+        AT_LIMIT,
+        "OnlyTheExcess",
+        Edit(room, "choose_removals", "place < missing", "True"),
+    ),
+    _mutant(
+        "the youngest go first",
+        "groups go in the wrong order",
+        AT_LIMIT,
+        "OldestFirst",
+        Edit(room, "choose_removals", "removable[name].last_ms", "-removable[name].last_ms"),
+    ),
+    _mutant(
+        "removals in silence",
+        "health does not tell of removed groups",
+        AT_LIMIT,
+        "RemovalsAreReported",
+        Edit(room.GroupRoomMaker, "_report", "if removals:", "if False:"),
+    ),
+]

@@ -1,0 +1,192 @@
+"""A cluster in which programs run once or repeatedly, with days between. Real nodes and real consumers.
+
+The seed says which limit is near, if any, how many coordinators there are, and which node fails or has a wrong clock.
+Days pass while all nodes are down, so each judgement comes from what was stored. The oracle knows only what the
+programs did.
+"""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass, replace
+from unittest import mock
+
+from penstock.client import Consumer
+from penstock.node.coordinators.group import coordinator, room
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import offsets_index
+from penstock.v1 import group_service_pb2 as pb
+from penstock.v1 import quota_service_pb2, topic_service_pb2
+from tests.simulation.finishing import TOPIC, ScriptedWorld
+from tests.violation import Violation
+
+DAY_S = 86_400
+TEAM, QUOTA, LIMIT = "ads.", 15, 26
+"""The team has 14 groups at most, and the cluster 22."""
+NEAR = (None, TEAM, "")
+"""By seed: no limit is near, the team's quota, or the cluster's limit."""
+CHECK_MS, SETTLE_S = 300, 2.0
+
+
+@dataclass
+class Program:
+    """What a program has done with its group."""
+
+    offset: int = 0
+    runs: int = 0
+    last_day: int = 0
+
+
+class Course:
+    """The steps of a world, and its oracle."""
+
+    def __init__(self, script, seed):
+        self.s, self.world, self.rng = script, script.world, script.world.scheduler.rng(f"idle {seed}")
+        self.near = NEAR[seed % len(NEAR)]
+        self.day = 0
+        self.programs: dict[str, Program] = {}
+
+    async def run(self):
+        try:
+            await self.steps()
+        except Violation as violation:
+            self.world.fail(violation)
+
+    async def steps(self):
+        s = self.s
+        await s.create(records=50)
+        if self.near == TEAM:
+            await s.caller.insist(quota_service_pb2.AlterPrefixQuotaRequest(prefix=TEAM, put={"groups": QUOTA}))
+        # These are idle longest, so a wrong judgement takes them first.
+        await self.each(self.consume, "ads.twice", "ads.nothing-new", "shop.twice", "shop.monthly")
+        await self.each(self.commit, "ads.assigns", "ads.renamed")
+        await self.restore("ads.restored")
+        await self.lose_a_coordinator()
+        await asyncio.gather(
+            self.each(self.consume, "ads.twice", "shop.twice", "ads.renamed"), self.consume("ads.nothing-new", 0)
+        )
+        await self.pass_days(1)
+        await self.commit("ads.assigns")
+        await self.each(self.consume, *(f"ads.run-{number}" for number in range(3)))
+        await self.pass_days(1)
+        await self.each(self.commit, *(f"ads.run-{number}" for number in range(3, 9)))
+        await self.each(self.commit, *(f"shop.run-{number}" for number in range(6)))
+        await self.set_a_clock_ahead()
+        await self.pass_days(4)
+        await self.pass_days(self.rng.choice((3, 30, 400)))
+        await self.each(self.consume, *self.programs)
+
+    # ---- programs
+
+    async def each(self, program, *names):
+        await asyncio.gather(*map(program, names))
+
+    def note_run(self, name):
+        program = self.programs.setdefault(name, Program())
+        program.runs, program.last_day = program.runs + 1, self.day
+        return program
+
+    async def consume(self, name, count=2):
+        """Join, read some records, commit and leave."""
+        program = self.note_run(name)
+        consumer = Consumer(self.s.site.bootstrap, group=name, topics=[TOPIC], start="earliest", auto_commit=False)
+        consumer._dependencies = self.s.dependencies()
+        async with consumer:
+            for _ in range(max(count, 1)):
+                while not (records := await consumer.poll(1, timeout=1)):
+                    pass
+                if records[0].offset != program.offset:
+                    raise Violation(f"OffsetsStay: {name} begins at {records[0].offset}, not {program.offset}")
+                if count:
+                    program.offset += 1
+                    await consumer.commit()
+
+    async def commit(self, name, topic=TOPIC, step=1):
+        """Commit without joining."""
+        program = self.note_run(name)
+        program.offset += step
+        offsets = [{"topic_id": self.s.topic(topic).topic_id, "offset": program.offset}]
+        await self.s.caller.insist(pb.CommitOffsetsRequest(group_id=name, offsets=offsets))
+
+    async def restore(self, name):
+        """Commit as a restore does. The group has run in the former cluster."""
+        await self.s.caller.insist(topic_service_pb2.CreateTopicRequest(name="restored", config={"restoring": "b"}))
+        self.note_run(name)
+        await self.commit(name, "restored", step=0)
+
+    # ---- faults and time
+
+    async def lose_a_coordinator(self):
+        machine = self.world.machines[self.rng.choice(self.s.topic("__offsets").partitions).leader]
+        self.world.lose(machine, silently=False)
+        await self.s.until(lambda: all(one.leader != machine.node_id for one in self.s.topic("__offsets").partitions))
+        self.world.start(machine)
+
+    async def set_a_clock_ahead(self):
+        machine = self.world.machines[self.rng.choice(self.s.topic("__offsets").partitions).leader]
+        self.world.time.jump(machine, 60 * DAY_S)
+        await self.judge()
+        self.world.time.jump(machine, 0)
+
+    async def pass_days(self, days):
+        machines = self.world.machines.values()
+        for machine in machines:
+            self.world.lose(machine, silently=False)
+        self.world.time.asleep_s += days * DAY_S
+        self.day += days
+        for machine in machines:
+            self.world.start(machine)
+        await self.s.until(lambda: all(machine.is_serving for machine in machines))
+        await self.judge()
+
+    # ---- the oracle
+
+    async def stored(self, name):
+        found = await self.s.caller.find(pb.FetchOffsetsRequest(group_id=name), Reason.UNKNOWN_GROUP)
+        return [one.committed.offset for one in found.offsets] if found else []
+
+    def may_go(self, name):
+        program = self.programs[name]
+        is_near = self.near is not None and name.startswith(self.near)
+        return is_near and program.runs == 1 and self.day - program.last_day >= 7
+
+    async def judge(self):
+        await asyncio.gather(*map(self.stored, self.programs))  # all coordinators serve
+        await asyncio.sleep(SETTLE_S)
+        found = dict(zip(self.programs, await asyncio.gather(*map(self.stored, self.programs)), strict=True))
+        gone = [name for name, offsets in found.items() if offsets != [self.programs[name].offset]]
+        if lost := [name for name in gone if found[name] or not self.may_go(name)]:
+            raise Violation(f"OffsetsStay: on day {self.day}, {lost} have lost their offsets")
+        if self.near is not None:
+            self.judge_room(gone)
+        machines = self.world.machines.values()
+        warnings = [one for machine in machines for one in machine.broker.parts.groups.costly_conditions()]
+        if (reported := sum(int(one.details["count"]) for one in warnings)) != len(gone):
+            raise Violation(f"RemovalsAreReported: {len(gone)} groups are gone, and health tells of {reported}")
+        for name in gone:
+            del self.programs[name]
+
+    def judge_room(self, gone):
+        left = [name for name in self.programs if name.startswith(self.near) and name not in gone]
+        spared, mark = list(filter(self.may_go, left)), (QUOTA if self.near else LIMIT) * 7 // 10
+        if spared and len(left) > mark:
+            raise Violation(f"RoomIsMade: on day {self.day}, {len(left)} groups are left, with {spared}")
+        partitions = self.s.topic("__offsets").partitions
+        if gone and len(left) <= mark - len(partitions):  # each coordinator's node rounds its share up
+            raise Violation(f"OnlyTheExcess: {len(left)} groups are left")
+        for name in gone:
+            place, last_day = offsets_index(name, len(partitions)), self.programs[name].last_day
+            beside = [other for other in spared if offsets_index(other, len(partitions)) == place]
+            if older := [other for other in beside if self.programs[other].last_day < last_day]:
+                raise Violation(f"OldestFirst: {name} is gone before {older}")
+
+
+def failure_of(seed):
+    """Run the world of a seed, and return how it has failed, or None."""
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(mock.patch.object(room, "CHECK_MS", CHECK_MS))
+        stack.enter_context(mock.patch.object(coordinator, "EXPIRY_MAX_MS", CHECK_MS))
+        if NEAR[seed % len(NEAR)] == "":
+            stack.enter_context(mock.patch.object(room, "MAX_GROUPS", LIMIT))
+        world = ScriptedWorld(lambda script: Course(script, seed).run())
+        world.options = replace(world.options, offsets_partitions=1 + seed // len(NEAR) % 4)
+        return world.run().failure

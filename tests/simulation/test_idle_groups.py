@@ -1,0 +1,20 @@
+"""Offsets survive long idle times in a simulated cluster, and only the permitted groups make room."""
+
+import pytest
+
+from tests.mutation import caught
+from tests.simulation.idle_groups.mutants import MUTANTS
+from tests.simulation.idle_groups.world import failure_of
+
+SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed == 7 else pytest.mark.nightly) for seed in range(12)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_offsets_stay_and_only_groups_that_were_used_once_make_room(seed):
+    assert failure_of(seed) is None
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_deliberate_bug_is_noticed(mutant):
+    assert caught(mutant) is not None
