@@ -108,8 +108,9 @@ class NodeLimits:
     offsets_topic_partitions: int = 16
     """Partitions of the internal topic `__offsets`. The first consumer group creates the topic, with the controller's
     value. The number never changes later."""
-    offsets_retention_ms: int = 604_800_000
-    """Minimum time for which the offsets of a consumer group without members are kept (7 days)."""
+    offsets_retention_ms: int = 0
+    """How long the offsets of a consumer group without members [are
+    kept](docs/operations/groups.md#how-long-offsets-are-kept); 0: as long as their topic."""
     transactions_topic_partitions: int = 16
     """Partitions of the internal topic `__transactions`. The first transactional producer creates the topic, with the
     controller's value. The number never changes later."""
@@ -271,6 +272,7 @@ SHORTEST_ELECTION_TIMEOUT_MS = 150
 _MACHINE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,254}")
 _LISTENER_NAME = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_LISTENER_NAME}}}")
 _MAY_BE_ZERO = {
+    "offsets_retention_ms",
     "store_bytes",
     "store_map_bytes",
     "copy_bytes_per_second",

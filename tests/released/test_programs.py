@@ -40,6 +40,7 @@ TIMEOUT_S = 300
 AT_ONCE = 4
 """More programs overload the nodes of a busy machine, so that their calls time out."""
 CHANGED_DEFAULTS = {
+    "node.limits.offsets_retention_ms": "0",
     "penstock consume --isolation": "'read_committed'",
     "penstock produce --encode": "None",
     "penstock.client.Admin.list_offsets(isolation)": "None",

@@ -201,6 +201,11 @@ def of_metrics(node_id: int, left_out: Mapping[str, int]) -> Iterator[HealthCond
         yield condition("METRICS_LEFT_OUT", node_id=node_id, things=things)
 
 
+def of_removed_groups(node_id: int, count: int, last: str, limit: str) -> Iterator[HealthCondition]:
+    """Yield the condition for groups that have made room with their offsets. `limit` names what was near."""
+    yield condition("GROUPS_REMOVED", node_id=node_id, count=count, last=repr(last), full=limit)
+
+
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
     """Yield a condition if a count is near or at its limit. `former` is the reason that it had last, if any.
 

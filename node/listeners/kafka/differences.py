@@ -488,6 +488,16 @@ OF_TRANSACTIONS = (
 
 OF_GROUPS = (
     Difference(
+        name="offsets-stay",
+        kind=Kind.BEHAVIOR,
+        files=("node/coordinators/group/coordinator.py", "node/listeners/kafka/admin/configs.py"),
+        here="Offsets [stay as long as their topic](docs/operations/groups.md#how-long-offsets-are-kept), and "
+        "`offsets.retention.minutes` shows its highest value. The retention time in a commit is ignored.",
+        kafka="It deletes the offsets of a group without members after 7 days, or after the time in an old commit.",
+        reason="Records stay too, so a job that has paused would repeat or skip them.",
+        remedy="Delete groups that you do not need. The operator can set `offsets_retention_ms`.",
+    ),
+    Difference(
         name="server-side-assignment",
         kind=Kind.MADE_UP,
         files=("node/listeners/kafka/groups/assignor_choice.py", "node/listeners/kafka/groups/reconciliation.py"),

@@ -262,7 +262,7 @@ class MetricsListener:
         parts, image = self._parts, self._parts.view.image
         groups = image.groups_led_by(parts.config.node_id) if len(image.groups) > MAX_GROUPS else ()
         return {
-            "groups": max(0, len(groups) - MAX_GROUPS),
+            "groups": max(0, len(self._group_lags.watched(groups)) - MAX_GROUPS),
             "queues": self._queue_counts.left_out(),
             "mirrors": max(0, len(parts.mirror_health.topics) - MAX_MIRRORS),
         }

@@ -513,13 +513,20 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "LIMIT_NEAR": ConditionText("no effect yet; at the limit, requests for more are refused", _LIMIT),
     "LIMIT_REACHED": ConditionText("programs that would exceed the limit are refused; the others go on", _LIMIT),
+    "GROUPS_REMOVED": ConditionText(
+        "a program that comes back to such a group starts as a new one, so it repeats or skips records",
+        "let programs that make a group for each run delete it, or read without a group. The broker's log names all "
+        "removed groups; `penstock group seek` sets the offsets of one that is still needed",
+        one="broker {node_id} has removed {count} group(s) within a day that were used once and then idle for 7 days, "
+        "last {last}, because {full} was near",
+    ),
     "QUOTA_NEAR": ConditionText(
         "no effect yet; at the quota, only this prefix is refused more",
         _QUOTA,
         one="the prefix {named} uses {used} of its quota {key}={most}: {remedy}, or have the quota raised",
     ),
     "QUOTA_REACHED": ConditionText(
-        "this prefix is refused more; nothing is deleted, and other prefixes go on",
+        "this prefix is refused more; no record is deleted, and other prefixes go on",
         _QUOTA,
         one="the prefix {named} cannot grow, since it uses {used} of its quota {key}={most}: {remedy}, or have the "
         "quota raised",

@@ -46,6 +46,7 @@ TABLES = {
     "lasting": "tests.simulation.lasting.mutants",
     "outcomes": "tests.simulation.outcomes.mutants",
     "groups": "tests.simulation.cluster.group_mutants",
+    "idle": "tests.simulation.idle_groups.mutants",
     "publishing": "tests.simulation.cluster.publishing_mutants",
     "lists": "tests.simulation.cluster.kafka_mutants",
     "transactions": "tests.simulation.transactions.mutants",
