@@ -4,12 +4,12 @@ import asyncio
 import io
 import json
 import platform
-import re
 import sys
 import tarfile
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import asdict, is_dataclass
+from http.client import HTTPException
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
@@ -22,28 +22,10 @@ from penstock._build import commit
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.settings import Settings, command, home
+from penstock.client.cli.tools.redaction import without_secrets
 from penstock.client.local.cluster import DevCluster, DevClusterError
 from penstock.client.local.plan import HOST
 from penstock.protocol.text_files import encoding_of
-
-# ---- Removes secrets from texts that leave the machine: logs and configuration files. Pure.
-
-HIDDEN = "(hidden)"
-_TOKEN = re.compile(r"(penstock_[0-9A-Za-z-]+_)[\w-]+")
-_SETTING = re.compile(
-    r"(?im)((?:password|passwd|secret|token|credentials?)\w*[\"']?\s*[=:]\s*)(\"[^\"\n]*\"|'[^'\n]*'|[^\s,;}]+)"
-)
-_HEADER = re.compile(r"(?i)(authorization[\"']?\s*[=:]\s*[\"']?(?:\w+\s+)?)[^\s\"']+")
-_KEY = re.compile(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?(?:-----END \1-----|\Z)", re.DOTALL)
-
-
-def without_secrets(text: str) -> str:
-    """Return the text without tokens, passwords and private keys. The names of files with secrets stay."""
-    text = _KEY.sub(HIDDEN, text)
-    text = _TOKEN.sub(rf"\g<1>{HIDDEN}", text)
-    text = _HEADER.sub(rf"\g<1>{HIDDEN}", text)
-    return _SETTING.sub(rf"\g<1>{HIDDEN}", text)
-
 
 # ---- Gathers the parts of a debug bundle: what the cluster says of itself, and files of nodes. Never reads records.
 #
@@ -78,7 +60,7 @@ async def from_cluster(admin: Admin, errors: dict[str, str]) -> Parts:
         try:
             parts[name] = json.dumps(_plain(await fetch()), indent=1, ensure_ascii=False)
         except PenstockError as error:
-            errors[name] = str(error)
+            errors[name] = without_secrets(str(error))
     return parts
 
 
@@ -100,14 +82,16 @@ async def from_addresses(addresses: Mapping[str, str], errors: dict[str, str]) -
     for name, url in addresses.items():
         try:
             parts[name] = await asyncio.to_thread(_page, url)
-        except (OSError, ValueError) as error:
-            errors[name] = f"{url}: {error}"
+        except (OSError, ValueError, HTTPException) as error:
+            errors[name] = f"{without_secrets(url)}: {error}"
     return parts
 
 
 def _page(url: str) -> str:
     if not url.startswith(("http://", "https://")):
         raise ValueError("must begin with http:// or https://")
+    if "@" in url:
+        raise ValueError("must have no user or password; save the page yourself, and name it with --file")
     with urlopen(url, timeout=METRICS_TIMEOUT_S) as answer:  # noqa: S310  checked above
         return str(answer.read(MAX_FILE_BYTES).decode("utf-8", "replace"))
 
@@ -121,7 +105,8 @@ def from_files(files: Mapping[str, Path], errors: dict[str, str]) -> Parts:
                 codec = encoding_of(file.read(8)) or "utf-8"  # in a wrong encoding, secrets would not be found
                 start = max(0, path.stat().st_size - MAX_FILE_BYTES)
                 file.seek(start if codec == "utf-8" else start - start % 4)  # at a code unit of UTF-16 or UTF-32
-                parts[name] = without_secrets(file.read().decode(codec, "replace").removeprefix("\ufeff"))
+                text = file.read().decode(codec, "replace").removeprefix("\ufeff")
+                parts[name] = without_secrets(text.split("\n", 1)[-1] if start else text)  # a cut line may lack a name
         except OSError as error:
             errors[name] = f"{path}: {error.strerror}"
     return parts
@@ -155,7 +140,7 @@ def _plain(value: Any) -> Any:
         return value.hex()
     if isinstance(value, Iterable) and not isinstance(value, str):
         return [_plain(one) for one in value]
-    return value if value is None or isinstance(value, str | int | float) else str(value)
+    return value if value is None or isinstance(value, int | float) else without_secrets(str(value))
 
 
 # ---- The command.

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from penstock.client.cli import run
-from penstock.client.cli.tools.debug import without_secrets
+from penstock.client.cli.tools.redaction import without_secrets
 from tests.client.conftest import ServedCluster
 from tests.refusing import REFUSING
 
@@ -25,6 +25,20 @@ TOKEN = "penstock_ab12_c2VjcmV0LXNlY3JldA"
         ('{"sasl.password": "hunter2", "a": 1}', '{"sasl.password": (hidden), "a": 1}'),
         ("authorization: Bearer hunter2", "authorization: Bearer (hidden)"),
         ("a\n-----BEGIN RSA PRIVATE KEY-----\nhunter2\n-----END RSA PRIVATE KEY-----\nb", "a\n(hidden)\nb"),
+        ("url=https://ann:hunter2@a:8081,https://b:8081", "url=https://(hidden)@a:8081,https://b:8081"),
+        ("url=https://a:8081,https://ann:hun/t@er2@b", "url=https://a:8081,https://(hidden)@b"),
+        (r"url=https\://ann\:hunter2@a", r"url=https\://(hidden)@a"),
+        ("GET http://a:8081/subjects/ann@b", "GET http://a:8081/subjects/ann@b"),
+        ("basic.auth.user.info=ann:hunter2\na=b", "basic.auth.user.info=(hidden)\na=b"),
+        ('{"schema.registry.basic.auth.user.info": "a:hunter2"}', '{"schema.registry.basic.auth.user.info": (hidden)}'),
+        ("sasl.password=hun ter,2;\\\n  more\r\na=b", "sasl.password=(hidden)\r\na=b"),
+        ("ssl.key.password hunter2", "ssl.key.password (hidden)"),
+        (r'jaas=M required password="hun\"ter 2" a="b";', 'jaas=M required password=(hidden) a="b";'),
+        ('jaas=M required clientSecret=\\\n  "hunter 2";', "jaas=M required clientSecret=\\\n  (hidden);"),
+        (r'{"jaas": "M password\=\"hunter 2\";"}', r'{"jaas": "M password\=(hidden);"}'),
+        ("AWS_SSE_CUSTOMER_KEY_BASE64=hunter2", "AWS_SSE_CUSTOMER_KEY_BASE64=(hidden)"),
+        ("level=info token=hunter2 node=1", "level=info token=(hidden) node=1"),
+        ("shows eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln here", "shows (hidden) here"),
         ('key = "/etc/penstock/node.key"', 'key = "/etc/penstock/node.key"'),
     ],
 )
