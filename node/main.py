@@ -25,6 +25,7 @@ from penstock import __version__, _system
 from penstock._build import with_commit
 from penstock._extras import why_no_node
 from penstock.node.recovery import UNFINISHED
+from penstock.protocol.secret_output import make_output_private
 
 if TYPE_CHECKING:
     from penstock.node.settings.config import NodeConfig
@@ -106,6 +107,7 @@ def format_(  # noqa: PLR0913  the options of the command
     done = f"formatted {data_dir} for node {node_id} of cluster {cluster_id}, store id {identity.store_id.hex()}"
     typer.echo(done, err=token_only)
     if token is not None and given_token is None:
+        make_output_private()
         typer.echo(token if token_only else f"token of {administrator}, which is shown only here: {token}")
 
 
@@ -156,8 +158,16 @@ def _show_next_steps(nodes: "list[NodeConfig]") -> None:
 
 
 @app.command()
-def start(config: _ConfigFile) -> None:
+def start(
+    config: _ConfigFile,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only check the settings, also while the node runs. Exit code 2: refused.")
+    ] = False,
+) -> None:
     """Start the node and serve until SIGTERM or SIGINT."""
+    if dry_run:
+        _check_settings(config)
+        return
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node runs, and logs it
     from penstock.node.process.log_output import configure_logging
     from penstock.raft.errors import RaftError
@@ -183,6 +193,23 @@ def start(config: _ConfigFile) -> None:
     except (BrokerStartError, StorageError, RaftError) as error:
         _log.critical("cannot start: %s", error)
         _fail(str(error))
+
+
+def _check_settings(config: Path) -> None:
+    """Say whether a start would take the settings, and whom they keep out although their file does not say so."""
+    with _stopped_node(config) as node:
+        typer.echo(f"{config}: node {node.node_id} accepts these settings")
+    if node.guards_metrics and not node.access.require_login:
+        typer.echo(
+            f"/metrics at {node.metrics_listen} needs a user who may DESCRIBE the cluster: give Prometheus a token"
+        )
+    if node.access.mode != "off" and node.access.mixes_names:
+        administrators = " or is an administrator" * node.takes_certificates
+        typer.echo(
+            f"a JSON Web Token is refused if its user has a password or a token here{administrators} (see `penstock "
+            "user list`), and makes tokens only with ALTER on the cluster. If the provider's users are the cluster's "
+            'own, set security.jwt.user_prefix = ""'
+        )
 
 
 async def _run(config: "NodeConfig") -> None:
@@ -305,6 +332,7 @@ def add_administrator(
             _fail("this node has no access control, so everybody may do everything there")
         if request.exists():
             _fail(f"an earlier request still waits for the node; to withdraw it, delete {request}")
+        make_output_private()
         typer.echo(request_administrator(node.data_dir, user, wall_ms()))
     while request.exists():
         if time.monotonic() >= deadline_s:

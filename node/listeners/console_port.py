@@ -10,11 +10,11 @@ from penstock.node.listeners.console.authentication import ConsoleAuthenticator
 from penstock.node.listeners.console.gateway import GatewayMethod, JsonGrpcGateway
 from penstock.node.listeners.console.listener import ConsoleListener, ConsoleListenerState, static_files
 from penstock.node.listeners.console.nodes import ConsoleNodesService
-from penstock.node.listeners.console.origins import OriginPolicy
 from penstock.node.listeners.console.rules import PUBLIC, RULES
 from penstock.node.listeners.console.service import ConsoleDependencies, ConsoleService
 from penstock.node.listeners.console.sessions import LoginSessions
 from penstock.node.listeners.grpc_servers import GrpcServers
+from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import agreed_ms
@@ -35,11 +35,7 @@ def console_listener(node: NodeContext, parts: Subsystems, servers: GrpcServers,
     gateway = JsonGrpcGateway(
         _methods(node, parts, servers), guard, lambda: parts.cluster.view.image, parts.records.quotas
     )
-    listener_hosts = (one.host for listener in config.listeners.values() for one in listener.advertise.values())
-    site = OriginPolicy(
-        frozenset({address.host, config.client_advertise.host, *listener_hosts}), config.console_advertise
-    )
-    shared = ConsoleListenerState(static_files(), authenticator, gateway, site)
+    shared = ConsoleListenerState(static_files(), authenticator, gateway, OriginPolicy.of(config, address))
     return ConsoleListener(shared, address, node.tls, node.budget)
 
 

@@ -12,6 +12,7 @@ from penstock.node.listeners.grpc_servers import GrpcServers
 from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.server.listener import KafkaListener
 from penstock.node.listeners.kafka.startup_gate import startup_gate
+from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.subsystems import Subsystems
@@ -136,7 +137,8 @@ def _schemas(node: NodeContext, parts: Subsystems, address: Endpoint, schemas: S
     """Return the listener for the schema registry's HTTP API."""
     from penstock.node.schemas.rest.listener import SchemaRegistryListener  # noqa: PLC0415  most nodes need no HTTP
 
-    return SchemaRegistryListener(schemas, address, node.tls, parts.access.guard, parts.records.quotas, node.budget)
+    guard, quotas, site = parts.access.guard, parts.records.quotas, OriginPolicy.on_loopback(node.config, address)
+    return SchemaRegistryListener(schemas, address, node.tls, guard, quotas, node.budget, site=site)
 
 
 def _console(node: NodeContext, parts: Subsystems, servers: GrpcServers, address: Endpoint) -> ClientListener:
@@ -168,6 +170,6 @@ def _metrics(node: NodeContext, parts: Subsystems, address: Endpoint) -> ClientL
         tier_cache=parts.partitions.tiers.cache,
         tier_health=parts.partitions.tier_health,
         mirror_health=parts.groups.mirror_health,
-        guard=parts.access.guard if node.config.access.require_login else None,
+        guard=parts.access.guard if node.config.guards_metrics else None,
     )
     return MetricsListener(dependencies, address, node.budget)

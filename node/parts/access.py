@@ -11,12 +11,11 @@ import grpc
 
 from penstock.internal.v1.conditions_pb2 import AccessReport
 from penstock.node.cluster.access_changes import AccessChangeSubmitter
-from penstock.node.cluster.vitals.conditions import HealthCondition, of_audit_log, of_web_tokens, of_wildcards
+from penstock.node.cluster.vitals.conditions import HealthCondition, of_audit_log, of_web_tokens
 from penstock.node.guard.access import new_administrator
 from penstock.node.guard.access.audit import AuditLog, ChangesOnlyAuditLog, NoAuditLog, audited
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
-from penstock.node.guard.access.decisions import RequiredPermission, open_by_wildcard
 from penstock.node.guard.access.first_administrator import forget_administrator, named_administrator
 from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import CallerIdentity
@@ -24,7 +23,7 @@ from penstock.node.guard.access.interceptor import AccessInterceptor, Authentica
 from penstock.node.guard.access.leases import AccessLeases
 from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.guard.access.token_uses import TokenUseTable
-from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
+from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier, is_taken
 from penstock.node.network.tls.subject import subject_of_call
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
@@ -87,6 +86,7 @@ class AccessControlSubsystem(Subsystem):
             is_current=membership.is_current,
             enforces=settings.mode == "on",
             requires_login=settings.require_login,
+            is_taken=self._is_taken,
         )
         self.token_uses = TokenUseTable(wall_ms)
         self.service_logins = ServiceLoginTable(self.authorizer, wall_ms)
@@ -96,7 +96,12 @@ class AccessControlSubsystem(Subsystem):
             self.token_uses.merge(saved.token_uses)
             self.service_logins.merge(saved.service_logins)
         self.authenticator = Authenticator(
-            lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens, self.token_uses.note
+            lambda: view.image.access,
+            names_by(settings.certificate_names),
+            wall_ms,
+            web_tokens,
+            self.token_uses.note,
+            is_taken=self._is_taken,
         )
         self.leases = AccessLeases(self.authorizer, wall_ms)
         if self.authorizer.enforces:
@@ -107,8 +112,9 @@ class AccessControlSubsystem(Subsystem):
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, membership.client, cluster.others)
         self.copies = AccessCopyService(view, self.changes, self.authorizer, self.audit)
-        self._open_by_wildcard: tuple[object, list[str]] = (None, [])
-        """A set of ACLs, and what its wildcards allow callers without a login."""
+
+    def _is_taken(self, name: str) -> bool:
+        return is_taken(self._node.config, self._view.image.access, name)
 
     def interceptors(self, *after_login: grpc.aio.ServerInterceptor) -> tuple[grpc.aio.ServerInterceptor, ...]:
         """Return the interceptors that guard the public gRPC API, with these between the login and the rights."""
@@ -159,7 +165,7 @@ class AccessControlSubsystem(Subsystem):
 
     def service(self, reader: MetadataReader) -> AccessService:
         """Return the service for users and ACLs."""
-        return AccessService(reader, self.changes, self.authorizer, self._wall)
+        return AccessService(reader, self.changes, self.authorizer, self._wall, self._node.config.access)
 
     def add_services(self, services: ServiceRegistry) -> None:
         """Add the services for users, ACLs and quotas."""
@@ -171,19 +177,8 @@ class AccessControlSubsystem(Subsystem):
         """See Subsystem."""
         node_id = self._node.config.node_id
         yield from of_audit_log(node_id, self.audit.failure)
-        yield from of_wildcards(node_id, self._opened_by_wildcards())
-        takes_web_tokens = self.authorizer.enforces and self._node.config.access.web_tokens is not None
-        yield from of_web_tokens(node_id, may_make_tokens=takes_web_tokens and not self.authorizer.requires_login)
-
-    def _opened_by_wildcards(self) -> list[str]:
-        acls = self._view.image.access.acls
-        if self.authorizer.enforces and not self.authorizer.requires_login and acls is not self._open_by_wildcard[0]:
-            needs = (
-                RequiredPermission(acl.operation, acl.resource_type, acl.resource_name + "*" * acl.prefixed)
-                for acl in open_by_wildcard(acls)
-            )
-            self._open_by_wildcard = (acls, list(map(str, needs)))
-        return self._open_by_wildcard[1]
+        may_make_tokens = self.authorizer.enforces and self._node.config.access.web_tokens_make_tokens
+        yield from of_web_tokens(node_id, may_make_tokens=may_make_tokens)
 
     def tasks(self) -> Iterable[Coroutine[None, None, None]]:
         """See Subsystem."""

@@ -87,8 +87,8 @@ class WebTokenSettings:
     """The claim with the user's name."""
     audience_claim: str = "aud"
     """The claim that must be or contain `audience`."""
-    user_prefix: str = ""
-    """A prefix for the names of these users, so that they cannot collide with the cluster's own."""
+    user_prefix: str | None = None
+    """A prefix for the names of these users. With "", they are the cluster's own. None: the file does not say."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +109,16 @@ class AccessSettings:
     """The settings for JSON Web Tokens, or None if they are not accepted."""
     require_login: bool = False
     """Whether callers without credentials are refused, whatever the ACLs allow."""
+
+    @property
+    def mixes_names(self) -> bool:
+        """Whether a JSON Web Token can have the name of one of the cluster's own users by accident."""
+        return self.web_tokens is not None and self.web_tokens.user_prefix is None
+
+    @property
+    def web_tokens_make_tokens(self) -> bool:
+        """Whether a JSON Web Token may make a token for its user. With mixed names, that would lock the user out."""
+        return self.web_tokens is not None and not (self.require_login or self.mixes_names)
 
 
 def read_settings(
@@ -153,7 +163,7 @@ def _web_tokens(table: Mapping[str, Any], problem: Callable[[str, str], Exceptio
     for key, value in table.items():
         if key not in known:
             raise problem(f"security.jwt.{key}", f"no such setting; known here: {', '.join(known)}")
-        if not isinstance(value, str) or not value:
+        if not isinstance(value, str) or not (value or key == "user_prefix"):
             raise problem(f"security.jwt.{key}", f"must be a string that is not empty, not {value!r}")
     for key in required:
         if key not in table:

@@ -229,6 +229,8 @@ class NodeConfig:
     """Whether a leader sends Kafka's consumers to a follower in the rack that they name."""
     tier_location: str = ""
     """The folder or bucket from which the node reads records that have left its disk. It is empty if there is none."""
+    allow_insecure_listen: bool = False
+    """Whether other machines may reach ports that lack TLS or logins."""
 
     def listen_addresses(self) -> dict[str, Endpoint]:
         """Return all addresses at which the node listens, by their keys, such as `listen.client`."""
@@ -245,6 +247,33 @@ class NodeConfig:
             for name, listener in self.listeners.items()
             for protocol, address in listener.listen.items()
         }
+
+    def lacks_tls(self, key: str) -> bool:
+        """Return whether the port with this key of `listen_addresses` serves callers without TLS."""
+        tls = self.peer_tls if key == "listen.peer" else self.tls
+        return tls is None or tls.plaintext
+
+    def lacks_logins(self, key: str) -> bool:
+        """Return whether a port serves all who reach it. For the peers' port, TLS alone decides that."""
+        if key == "listen.peer" or self._requires_certificate(key):
+            return False
+        return self.access.mode != "on" or (key == "listen.metrics" and not self.guards_metrics)
+
+    def _requires_certificate(self, key: str) -> bool:
+        return self.tls is not None and self.tls.requires_certificate(is_grpc=key.endswith(".client"))
+
+    @property
+    def takes_certificates(self) -> bool:
+        """Whether users can log in by a certificate."""
+        return self.tls is not None and self.tls.client_ca is not None
+
+    @property
+    def guards_metrics(self) -> bool:
+        """Whether `/metrics` is only for users who may describe the cluster. It names the topics of all users."""
+        if self.access.mode == "off" or self.metrics_listen is None:
+            return False
+        is_exposed = not (self.metrics_listen.is_loopback or self._requires_certificate("listen.metrics"))
+        return self.access.require_login or (is_exposed and not self.allow_insecure_listen)
 
     def named_addresses(self, protocol: str) -> dict[str, Endpoint]:
         """Return where the named listeners listen for "client" or "kafka", by name."""
@@ -469,6 +498,7 @@ def _build(reader: _ConfigFileReader) -> NodeConfig:
         tls=client_tls(reader, security),
         peer_tls=peer_tls(reader, security),
         listeners=reader.named_listeners(),
+        allow_insecure_listen=security.get("allow_insecure_listen", False),
     )
 
 
@@ -520,8 +550,8 @@ def _check_addresses(reader: _ConfigFileReader, config: NodeConfig) -> None:
     if config.console_listen in (taken | {config.metrics_listen}) - {None}:
         raise reader.problem("listen.console", "needs an address of its own")
     _check_named_ports(reader, config)
-    if not reader.table.get("security", {}).get("allow_insecure_listen", False):
-        _check_encrypted(reader, config)
+    if not config.allow_insecure_listen:
+        _check_protected(reader, config)
     main = {"client": config.client_advertise, "peer": config.peer_advertise, "kafka": config.kafka_advertise}
     tables = {"": main} | {f"listeners.{name}.": dict(one.advertise) for name, one in config.listeners.items()}
     for prefix, advertised in tables.items():
@@ -539,13 +569,19 @@ def _check_named_ports(reader: _ConfigFileReader, config: NodeConfig) -> None:
             raise reader.problem(key, f"needs a port of its own, but {owners[address.port]} has {address.port} too")
 
 
-def _check_encrypted(reader: _ConfigFileReader, config: NodeConfig) -> None:
-    """Refuse listeners that other machines can reach without TLS."""
-    for key, endpoint in config.listen_addresses().items():
-        table, tls = ("peer_tls", config.peer_tls) if key == "listen.peer" else ("tls", config.tls)
-        if not endpoint.is_loopback and (tls is None or tls.plaintext):
+def _check_protected(reader: _ConfigFileReader, config: NodeConfig) -> None:
+    """Refuse ports that other machines can reach without TLS, or without a login."""
+    reachable = {key: address for key, address in config.listen_addresses().items() if not address.is_loopback}
+    for key, address in reachable.items():
+        missing = {}
+        if config.lacks_tls(key):
+            missing["TLS"] = f"configure [security.{'peer_tls' if key == 'listen.peer' else 'tls'}]"
+        if config.lacks_logins(key):
+            missing["a login"] = 'set security.access_control = "on" or security.tls.client_certificates = "required"'
+        if missing:
             raise reader.problem(
                 key,
-                f"{endpoint} is reachable from other machines without TLS; configure [security.{table}], "
+                f"{address} is reachable from other machines without {' and without '.join(missing)}; "
+                f"{' and '.join(missing.values())}, "
                 "or set security.allow_insecure_listen = true on a network that you trust",
             )

@@ -199,7 +199,8 @@ KEYS = (
         "security.allow_insecure_listen",
         bool,
         "`false`",
-        "Without TLS, a node listens only on loopback unless this is `true`. Set it only on a network that you trust.",
+        "`true`: the node also listens [beyond loopback](docs/security.md#beyond-loopback) without TLS or without "
+        "logins. Set it only on a network that you trust.",
     ),
 )
 

@@ -27,6 +27,12 @@ class ClientTlsSettings:
     plaintext: bool = False
     """Whether clients without TLS are served too."""
 
+    def requires_certificate(self, *, is_grpc: bool) -> bool:
+        """Return whether only clients with a certificate are served, at a port of gRPC or at any other."""
+        if self.client_ca is None or self.plaintext:
+            return False
+        return self.client_certificates == "required" or (is_grpc and self.client_certificates is None)
+
 
 @dataclass(frozen=True, slots=True)
 class PeerTlsSettings:

@@ -1,5 +1,6 @@
-"""An ACL for `User:*` and callers without a login: refused with `require_login`, and otherwise warned of."""
+"""Callers without a login: only an ACL for ANONYMOUS admits them, and with `require_login` not even that."""
 
+import os
 import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -28,14 +29,13 @@ from tests.access.passwords import password
 from tests.access.provider import Provider
 from tests.access.table import GRPC, full_name, rows
 from tests.access.test_certificates import answers, certificates, shown
-from tests.commands import exit_code
+from tests.access.token_files import mode_of_token
+from tests.commands import command_line, exit_code
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
-Output = pytest.CaptureFixture[str]
 DAY = timedelta(days=1)
 DESCRIBE = topic_service_pb2.DescribeTopicRequest(name="customers")
 
@@ -44,7 +44,7 @@ DESCRIBE = topic_service_pb2.DescribeTopicRequest(name="customers")
 def node(folder: Path, provider: Provider, *, require_login: bool) -> Iterator[DevCluster]:
     """Run a node with all ports, and the topic `customers`. gRPC clients show certificates."""
     ports = free_ports(6)
-    security = {"require_login": require_login, **provider.settings}
+    security = {"require_login": require_login, "jwt.user_prefix": "", **provider.settings}
     plan = make_plan(ports[:2], secure=True, security=security)
     plan = plan.with_schemas(ports[2:3]).with_console(ports[3:4]).with_metrics(ports[4:5])
     cluster = formatted(folder, replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[5]),)))
@@ -127,7 +127,7 @@ def is_served_by_kafka(cluster: DevCluster, name: str) -> bool:
         return False
 
 
-def warnings(cluster: DevCluster, reason: str = "ANONYMOUS_ACCESS") -> list[str]:
+def warnings(cluster: DevCluster, reason: str) -> list[str]:
     with caller(cluster, "admin") as admin:
         health = admin.persistently(admin.cluster.GetHealth, cluster_service_pb2.GetHealthRequest())
     return [one.message for one in health.warnings if one.reason == reason]
@@ -158,7 +158,7 @@ def test_a_proxy_opens_no_method_unless_its_client_has_a_token(strict: DevCluste
         assert ben.refusal(ben.topics.DescribeTopic, DESCRIBE) is None
 
 
-def test_the_wildcard_is_for_all_who_have_logged_in(strict: DevCluster, capsys: Output) -> None:
+def test_the_wildcard_is_for_all_who_have_logged_in(strict: DevCluster) -> None:
     assert refusal(strict, "ann") is None
     assert is_served_by_kafka(strict, "ann")
     assert statuses(strict, "ann") == {
@@ -168,9 +168,6 @@ def test_the_wildcard_is_for_all_who_have_logged_in(strict: DevCluster, capsys: 
         "/health/live": 200,
     }
     assert typed(strict, "acl check ANONYMOUS read topic:customers") == 1
-    assert typed(strict, "acl add * --read group:shared") == 0
-    assert "login" not in capsys.readouterr().err
-    assert warnings(strict) == []
 
 
 @pytest.mark.parametrize(("name", "reason"), [("strict", Reason.ACCESS_DENIED), ("lenient", None)])
@@ -191,6 +188,11 @@ def test_a_token_outlasts_its_password_only_without_the_setting(request, name: s
         assert program.refusal(program.access.GetIdentity, pb.GetIdentityRequest()) is reason
 
 
+def test_a_token_in_a_file_is_for_its_owner_alone(strict: DevCluster, tmp_path: Path) -> None:
+    command = command_line("user", "token", "create", "billing", "-b", strict.bootstrap)
+    assert mode_of_token(tmp_path, command, {**os.environ, **strict.client_environment}) == 0o600
+
+
 def test_metrics_are_for_who_may_describe_the_cluster(strict: DevCluster) -> None:
     with caller(strict, "admin") as admin:
         token = admin.user("prometheus").token
@@ -198,25 +200,27 @@ def test_metrics_are_for_who_may_describe_the_cluster(strict: DevCluster) -> Non
     assert statuses(strict, "", Authorization=f"Bearer {token}")["/metrics"] == 200
 
 
-def test_without_the_setting_the_wildcard_admits_them_with_a_warning(lenient: DevCluster, capsys: Output) -> None:
-    assert typed(lenient, "acl add * --read topic:customers") == 0
-    assert "set security.require_login = true" in capsys.readouterr().err
+def test_without_the_setting_the_wildcard_admits_them_neither(lenient: DevCluster) -> None:
+    assert typed(lenient, "acl add * --read topic:customers --read subject:*") == 0
+    assert [statuses(lenient, "")[path] for path in ("/subjects", "/api/SummarizeTopics")] == [401, 401]
+    assert not is_served_by_kafka(lenient, "")
+    assert (refusal(lenient, "proxy"), refusal(lenient, "ann")) == (Reason.ACCESS_DENIED, None)
+    assert typed(lenient, "acl check ANONYMOUS read topic:customers") == 1
+    assert typed(lenient, "acl check ann read topic:customers") == 0
+
+    assert typed(lenient, "acl add ANONYMOUS --read topic:prices") == 0
+    assert not is_served_by_kafka(lenient, "")
+
+
+def test_an_acl_for_anonymous_admits_them_unless_the_wildcard_denies(lenient: DevCluster) -> None:
+    assert typed(lenient, "acl add ANONYMOUS --read topic:customers") == 0
     assert set(statuses(lenient, "").values()) == {200}
     assert is_served_by_kafka(lenient, "")
-    assert refusal(lenient, "proxy") is None
-    text = "broker 1 serves callers without a login, and ACLs for User:* let them READ topic 'customers'"
-    wait_until(lambda: warnings(lenient) == [text])
+    assert (refusal(lenient, "proxy"), refusal(lenient, "ann")) == (None, Reason.ACCESS_DENIED)
 
-    assert typed(lenient, "acl add ANONYMOUS --deny --all topic:cust*") == 0
-    assert (refusal(lenient, "proxy"), refusal(lenient, "ann")) == (Reason.ACCESS_DENIED, None)
-    wait_until(lambda: warnings(lenient) == [])
-
-
-def test_access_that_is_meant_is_not_warned_of(lenient: DevCluster, capsys: Output) -> None:
-    assert typed(lenient, "acl add * ANONYMOUS --read topic:customers") == 0
-    assert "login" not in capsys.readouterr().err
-    assert typed(lenient, "acl add * --write topic:customers") == 0
-    wait_until(lambda: [text.rpartition("let them ")[2] for text in warnings(lenient)] == ["WRITE topic 'customers'"])
+    assert typed(lenient, "acl add * --deny --all topic:cust*") == 0
+    assert not is_served_by_kafka(lenient, "")
+    assert refusal(lenient, "proxy") is Reason.ACCESS_DENIED
 
 
 async def test_a_mirror_opens_no_more_than_its_source(strict: DevCluster, lenient: DevCluster) -> None:
@@ -227,14 +231,13 @@ async def test_a_mirror_opens_no_more_than_its_source(strict: DevCluster, lenien
         assert (await source.identity()).require_login
         copied = await copy_acls(PenstockSource(source), target, {"customers": "customers"}, validate_only=False)
         assert Acl("User:*", "read", "topic", "customers") in await target.list_acls()
-    assert any("they are denied what is allowed to 'User:*'" in note for note in copied.notes)
+        assert not [acl for acl in await target.list_acls() if acl.principal == "User:ANONYMOUS"]
+    assert any("here it would admit callers without a login" in note for note in copied.notes)
     assert not is_served_by_kafka(lenient, "")
     assert (refusal(lenient, "proxy"), refusal(lenient, "ann")) == (Reason.ACCESS_DENIED, None)
 
 
-def test_a_restore_warns(strict: DevCluster, lenient: DevCluster, tmp_path: Path, capsys: Output) -> None:
-    assert typed(strict, "acl add * --write topic:customers") == 0
-    assert typed(strict, f"backup create {tmp_path}/backups") == 0
-    capsys.readouterr()
-    assert typed(lenient, f"backup restore {tmp_path}/backups --metadata --skip-existing --dry-run") == 0
-    assert "warning: callers without a login count as 'User:*'" in "".join(capsys.readouterr())
+def test_with_an_empty_prefix_a_web_token_is_the_user_of_that_name(lenient: DevCluster, provider: Provider) -> None:
+    with caller(lenient, "ann") as ann:
+        admin = Caller(ann.channel, provider.issue("admin"))
+        assert admin.call(admin.access.GetIdentity, pb.GetIdentityRequest()).administrator

@@ -10,7 +10,6 @@ import typer
 
 from penstock.client import Acl, AclFilter, Admin
 from penstock.client.admin.access import CLUSTER_NAME, Operation, ResourceType
-from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, wildcard_warning
 from penstock.client.cli.access.copies import copy_fields, sources_text, table_with_copies
 from penstock.client.cli.common.acl_text import (
     AclResourcePattern,
@@ -109,7 +108,7 @@ class AclOptions:
     def acls(self) -> list[Acl]:
         """Return the ACLs to add. Raises BadParameter if something is missing."""
         if not self.allowed and not self.denied:
-            raise typer.BadParameter("say for whom, as in `alice`, `Role:writers`, or `'*'` for everybody")
+            raise typer.BadParameter("say for whom, as in `alice`, `Role:writers`, or `'*'` for all users")
         if not self.uses:
             raise typer.BadParameter("say what, as in `--read topic:orders`")
         return [
@@ -206,7 +205,7 @@ app = typer.Typer(help="Say who may do what.", no_args_is_help=True, rich_markup
 
 Principals = Annotated[
     list[str] | None,
-    typer.Argument(metavar="WHO...", help="alice, Role:writers, or '*' for everybody.", show_default=False),
+    typer.Argument(metavar="WHO...", help="alice, Role:writers, or '*' for all who log in.", show_default=False),
 ]
 Resources = Annotated[
     list[str] | None, typer.Option(metavar="RESOURCE", help="Only what concerns it, as topic:orders. Repeatable.")
@@ -289,14 +288,12 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
 
     async def once(admin: Admin) -> int:
         # This is asked first, because the new ACLs may take the caller's own rights.
-        warning, unused = await _wildcard_warning(admin, acls), await _roles_without_users(admin, acls)
+        unused = await _roles_without_users(admin, acls)
         await admin.add_acls(acls)
         show(settings, {"acls": [_document(acl) for acl in acls]}, _table(acls))
         _warn(acls)
         for role in unused:
             say(f"penstock: no user has the role {role!r} yet, so its ACLs apply to nobody")
-        if warning:
-            say(f"penstock: {warning}")
         return EXIT_OK
 
     return ask(settings, once)
@@ -383,12 +380,6 @@ async def _roles_without_users(admin: Admin, acls: Sequence[Acl]) -> list[str]:
     except AccessDeniedError:  # a warning is no reason to refuse the ACLs
         return []
     return sorted(roles - {role for user in users for role in user.roles})
-
-
-async def _wildcard_warning(admin: Admin, acls: Sequence[Acl]) -> str | None:
-    if not any(acl.principal == ANYONE and not acl.denies for acl in acls):
-        return None
-    return wildcard_warning(acls, await admin.list_acls(AclFilter(principal=ANONYMOUS)), await admin.identity())
 
 
 def _why(acl: Acl | None, *, administrator: bool) -> str:

@@ -27,6 +27,7 @@ from penstock.client.clock import SystemClock
 from penstock.client.places import PositionSyntaxError, parse_moment
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
+from penstock.protocol.secret_output import make_output_private
 from penstock.protocol.text_files import EncodingError, FileError, decode, read_bytes, read_stream
 
 # ---- Reads passwords: from the terminal, which does not show them, from a file, or from standard input.
@@ -92,6 +93,8 @@ def create_token(
 ) -> int:
     """Make a token, and print it alone on standard output. Nobody can read it again.
 
+    If the output is a file, only its owner can read it afterwards.
+
     With security.require_login, a token that you make with your password ends when that is changed, unless you may
     alter the cluster.
 
@@ -104,6 +107,7 @@ def create_token(
 
     async def once(admin: Admin) -> int:
         created = await admin.create_token(user, lifetime_ms=lifetime_ms, description=description)
+        make_output_private()
         document = {"token": created.token, "user": created.user, **token_document(created.details)}
         show(
             settings,

@@ -39,6 +39,7 @@ from penstock.client.cli.nodes.health import (
 )
 from penstock.client.cli.nodes.kafka_ports import unreachable_kafka_ports
 from penstock.client.cli.nodes.shared_addresses import shared_address_notes
+from penstock.client.cli.nodes.upgrade_notes import HEADING, upgrade_notes
 from penstock.client.cli.settings import Format, Settings, command, dev_cluster
 from penstock.client.compat import Former
 from penstock.client.network.connection import parse_bootstrap
@@ -332,6 +333,8 @@ def restart_check(
     A yes is a reservation: no other node gets one until this node has restarted and is in sync. Stop it within 5
     minutes, or ask again with --renew. --dry-run reserves nothing.
 
+    For a node of an older version, it also says who would lose access if the node came back with this one.
+
     \b
     Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstock
     """
@@ -351,6 +354,7 @@ def restart_check(
 
     async def once(admin: Admin) -> int:
         names: dict[str, Any]
+        notes = await upgrade_notes(admin, target)  # first, so that no failure leaves a reservation behind
         if isinstance(target, int):
             check = await admin.check_downtime(target, **options)
             subject, names = f"node {target}", {"node_id": target}
@@ -368,8 +372,11 @@ def restart_check(
             lines.append(f"unavailable meanwhile, as they have one replica: {', '.join(check.single_replicas)}")
         if check.under_min_isr and allow_under_min_isr:
             lines.append(f"refusing writes meanwhile, as they need all replicas: {', '.join(check.under_min_isr)}")
+        if notes:
+            lines += [HEADING, *(f"  {note}" for note in notes)]
         document = {
             **names,
+            **({"after_upgrade": notes} if notes else {}),
             **({"under_min_isr": list(check.under_min_isr)} if check.under_min_isr else {}),
             "may_go_offline": not check.objections,
             "objections": list(check.objections),

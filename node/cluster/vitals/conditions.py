@@ -182,13 +182,6 @@ def of_audit_log(node_id: int, failure: str) -> Iterator[HealthCondition]:
         yield condition("AUDIT_LOG_FAILING", node_id=node_id, failure=failure)
 
 
-def of_wildcards(node_id: int, opened: Sequence[str]) -> Iterator[HealthCondition]:
-    """Yield a condition if ACLs for `User:*` allow callers without a login something. `opened` says what."""
-    if opened:
-        what = opened[0] + f", and {len(opened) - 1} more" * (len(opened) > 1)
-        yield condition("ANONYMOUS_ACCESS", node_id=node_id, allowed=what)
-
-
 def of_web_tokens(node_id: int, *, may_make_tokens: bool) -> Iterator[HealthCondition]:
     """Yield a condition if each caller with a JSON Web Token may make one of the cluster's own tokens."""
     if may_make_tokens:

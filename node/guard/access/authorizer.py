@@ -40,10 +40,11 @@ class Authorizer:
     """The node's evaluator of ACLs, with a cache of its decisions. Loop thread only.
 
     `administrators` may do everything. If `enforces` is False, denials are only logged. With
-    `requires_login`, no ACL admits a caller without a login.
+    `requires_login`, no ACL admits a caller without a login. `is_taken` says whether a name belongs to a user of the
+    cluster, so that no JSON Web Token may have it.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the last ones are options
         self,
         table: Callable[[], AccessControlImage],
         administrators: Iterable[str],
@@ -52,16 +53,18 @@ class Authorizer:
         is_current: Callable[[], bool],
         enforces: bool = True,
         requires_login: bool = False,
+        is_taken: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._read_table = table
         self.administrators = frozenset(administrators)
         self._refusals = refusals
         self.enforces = enforces
         self.requires_login = requires_login
+        self._is_taken = is_taken
         self.is_current = is_current  # False while the node starts or is cut off
         self._table = NO_ACCESS_TABLE
-        self._answers: dict[tuple[str, str, int, int, str], bool] = {}
-        self._callers: dict[tuple[str, str], tuple[AclInfo, ...]] = {}
+        self._answers: dict[tuple[str, str, str, int, int, str], bool] = {}
+        self._callers: dict[tuple[str, str, str], tuple[AclInfo, ...]] = {}
 
     @property
     def table(self) -> AccessControlImage:
@@ -73,7 +76,7 @@ class Authorizer:
         if self.is_revoked(identity):
             return False
         self._follow()
-        key = (identity.user, identity.host, operation, resource_type, name)
+        key = (identity.user, identity.host, identity.method, operation, resource_type, name)
         answer = self._answers.get(key)
         if answer is None:
             need = RequiredPermission(operation, resource_type, name)
@@ -136,7 +139,12 @@ class Authorizer:
             self._callers.clear()
 
     def is_revoked(self, identity: CallerIdentity) -> bool:
-        """Whether the token or password with which the caller once authenticated has been removed since."""
+        """Whether the token or password with which the caller once authenticated has been removed since.
+
+        A JSON Web Token ends when a user of the cluster takes its name.
+        """
+        if identity.method == "jwt":
+            return self._is_taken(identity.user)
         if identity.method not in {"token", "password"}:
             return False
         user_info = self.table.users.get(identity.user)
@@ -147,12 +155,12 @@ class Authorizer:
         return identity.credential is not None and identity.credential not in user_info.scram.values()
 
     def _acls_for(self, identity: CallerIdentity) -> tuple[AclInfo, ...]:
-        key = (identity.user, identity.host)
+        key = (identity.user, identity.host, identity.method)
         acls = self._callers.get(key)
         if acls is None:
             if len(self._callers) >= MAX_REMEMBERED:
                 self._callers.clear()
-            acls = self._callers[key] = acls_of(self._table, identity.user, identity.host)
+            acls = self._callers[key] = acls_of(self._table, identity)
         return acls
 
 

@@ -7,7 +7,7 @@ resource implies the permission to describe it.
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
-from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER
+from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER, CallerIdentity
 from penstock.node.network.addresses import is_same_host
 from penstock.raft.metadata.access import ANY, ANYONE, AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
@@ -58,14 +58,18 @@ def acls_for(acls: Iterable[AclInfo], principals: frozenset[str], host: str) -> 
     return tuple(acl for acl in theirs if acl.host == ANY or is_same_host(acl.host, host))
 
 
-def acls_of(table: AccessControlImage, user: str, host: str) -> tuple[AclInfo, ...]:
-    """Return the ACLs that apply to a user at an address.
+def acls_of(table: AccessControlImage, caller: CallerIdentity) -> tuple[AclInfo, ...]:
+    """Return the ACLs that apply to a caller.
 
-    The user `proxy` stands for callers without a login. So their denials apply to it, unless it has ACLs of its own.
+    `User:*` denies to everybody, but allows only to those who have logged in. The user `proxy` stands for callers
+    without a login. So their ACLs apply to it, unless it has rights of its own.
     """
-    acls = acls_for(table.acls, principals_of(table, user), host)
-    if user == PROXY_USER and all(acl.denies or acl.principal == ANYONE for acl in acls):
-        acls += tuple(acl for acl in acls_for(table.acls, frozenset({_ANONYMOUS}), host) if acl.denies)
+    acls = acls_for(table.acls, principals_of(table, caller.user), caller.host)
+    if not caller.is_anonymous:
+        return acls
+    acls = tuple(acl for acl in acls if acl.denies or acl.principal != ANYONE)
+    if caller.user == PROXY_USER and all(acl.denies for acl in acls):
+        acls += acls_for(table.acls, frozenset({_ANONYMOUS}), caller.host)
     return acls
 
 
@@ -79,27 +83,6 @@ def users_concerned(old: AccessControlImage, new: AccessControlImage) -> Callabl
         return old.users.get(user) != new.users.get(user) or not changed.isdisjoint(principals_of(new, user))
 
     return is_concerned
-
-
-def open_by_wildcard(acls: Iterable[AclInfo]) -> list[AclInfo]:
-    """Return the ACLs for `User:*` that allow callers without a login something which no other ACL decides."""
-    wildcards: list[AclInfo] = []
-    deciders: dict[tuple[int, str], list[AclInfo]] = {}
-    for acl in acls:
-        if acl.principal == ANYONE and not acl.denies:
-            wildcards.append(acl)
-        elif acl.principal in {ANYONE, _ANONYMOUS}:
-            deciders.setdefault((acl.resource_type, acl.resource_name), []).append(acl)
-
-    def is_decided(acl: AclInfo) -> bool:
-        names = {ANY, *(acl.resource_name[:end] for end in range(1, len(acl.resource_name) + 1))}
-        others = (other for name in names for other in deciders.get((acl.resource_type, name), ()))
-        return any(
-            other.operation in (acl.operation, _ALL) and other.host in {ANY, acl.host} and _covers(other, acl)
-            for other in others
-        )
-
-    return sorted(acl for acl in wildcards if not is_decided(acl))
 
 
 def allows(acls: Iterable[AclInfo], need: RequiredPermission) -> bool:

@@ -45,7 +45,14 @@ class CallerIdentity:
     @property
     def has_login(self) -> bool:
         """Whether the caller has shown credentials of its own, and not only those of a proxy."""
-        return self.is_known and not (self.user == PROXY_USER and self.method == "certificate")
+        return self.is_known and not self.is_anonymous
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether it stands for callers without a login. Of a user that is only named, the name alone tells that."""
+        if not self.method:
+            return self.user in {ANONYMOUS_USER, PROXY_USER}
+        return self.user == PROXY_USER and self.method == "certificate"
 
 
 def anonymous(host: str) -> CallerIdentity:

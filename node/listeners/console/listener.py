@@ -17,9 +17,9 @@ from penstock.internal.v1 import console_pb2 as pb
 from penstock.node.guard.access.guard import CallerCredentials
 from penstock.node.listeners.console.authentication import ConsoleAuthenticator
 from penstock.node.listeners.console.gateway import JsonGrpcGateway
-from penstock.node.listeners.console.origins import OriginPolicy
 from penstock.node.listeners.console.rules import RULES
 from penstock.node.network.budget import NodeBudget
+from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.network.http_server import (
     MAX_BODY_BYTES,
     SMALL_BODY_BYTES,

@@ -41,6 +41,7 @@ from penstock.node.listeners.metrics.families import (
 )
 from penstock.node.listeners.metrics.queue_counts import QueueCountMonitor
 from penstock.node.network.budget import NodeBudget
+from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.network.http_server import HttpPage
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.partitions.replicas import ReplicaManager
@@ -253,7 +254,8 @@ class MetricsListener:
         probes = HealthProbes(lambda: parts.is_serving() and not parts.health.is_stalled)
         pages = {METRICS: self._exporter.page, LIVE: probes.live, READY: probes.ready}
         guard = None if parts.guard is None else partial(_refusal, parts.guard)
-        self._listener = page_listener(pages, address, parts.tls, budget, guard)
+        site = OriginPolicy.on_loopback(config, address)
+        self._listener = page_listener(pages, address, parts.tls, budget, guard, site)
         self._measuring: asyncio.Task[None] | None = None
         parts.health.watch_conditions(self._conditions)
 

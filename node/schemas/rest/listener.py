@@ -16,6 +16,7 @@ from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
 from penstock.node.guard.quotas.throttling import THROTTLE_KEY, admit, pause_of
 from penstock.node.network.budget import NodeBudget
+from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.network.http_server import (
     MAX_BODY_BYTES,
     SMALL_BODY_BYTES,
@@ -114,6 +115,8 @@ class RegistryHttpContext:
     entrance: RegistryAuthorizer
     """Authenticates and authorizes a request, and calls its handler."""
     quotas: QuotaManager = UNLIMITED
+    site: OriginPolicy | None = None
+    """The names under which the port answers. None: under all."""
 
 
 class _Refusal(NamedTuple):
@@ -154,6 +157,7 @@ class RegistryHttpConnection(HttpBodyConnection):
             head = await self._head()
             if head is None:
                 return False
+            self._check_host(head)
             # `_subject` is that of the client's TLS certificate. `_admit` takes one of the port's connection slots.
             identity = await self._shared.entrance.identify(head, self.host, self._subject)
             await self._admit()
@@ -169,6 +173,10 @@ class RegistryHttpConnection(HttpBodyConnection):
         return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
 
     # ---- receiving
+
+    def _check_host(self, head: h11.Request) -> None:
+        if (site := self._shared.site) and (why := site.refuses_program(head.headers, has_tls=self._has_tls)):
+            raise plain(403, why)
 
     async def _request(self, head: h11.Request) -> RegistryRequest:
         headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
@@ -254,7 +262,7 @@ MAX_CONNECTIONS = 500
 class SchemaRegistryListener(HttpListener):
     """The port of the HTTP API. Loop thread only."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  the last ones are options
         self,
         registrar: SchemaRegistrar,
         address: Endpoint,
@@ -262,8 +270,10 @@ class SchemaRegistryListener(HttpListener):
         guard: AccessGuard | None = None,
         quotas: QuotaManager = UNLIMITED,
         budget: NodeBudget | None = None,
+        *,
+        site: OriginPolicy | None = None,
     ) -> None:
-        shared = RegistryHttpContext(RegistryAuthorizer(RegistryRouter(registrar), guard), quotas)
+        shared = RegistryHttpContext(RegistryAuthorizer(RegistryRouter(registrar), guard), quotas, site)
         limits = HttpLimits(MAX_CONNECTIONS, budget, guard is None, partial(admit, quotas))
         super().__init__(partial(RegistryHttpConnection, shared), address, tls, limits)
 

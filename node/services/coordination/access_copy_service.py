@@ -97,7 +97,7 @@ class AccessCopyService:
         if permissions.may(*_ALTERING[:3]):
             return
         identity = permissions.identity
-        acls = acls_of(self._authorizer.table, identity.user, identity.host) if identity.has_login else ()
+        acls = acls_of(self._authorizer.table, identity) if identity.has_login else ()
         if not any((acl.resource_type, acl.operation) == (CLUSTER, READ) and acl.principal != ANYONE for acl in acls):
             self._authorizer.note(identity, _READING, permissions.call)
             raise denied(identity, _READING)

@@ -53,7 +53,8 @@ def known(users: Users) -> None:
         root.call("CreateTopics", topics=[("orders", 1, 1, [], []), ("other", 1, 1, [], [])], timeout_ms=30_000)
     users.add("alice", (WRITE, TOPIC, "orders"), (READ, TOPIC, "orders"))
     users.root.allow(f"User:{SUBJECT}", WRITE, TOPIC, "orders")
-    users.root.allow("User:*", DESCRIBE, TOPIC, "other")
+    for everybody in ("User:*", "User:ANONYMOUS"):
+        users.root.allow(everybody, DESCRIBE, TOPIC, "other")
 
 
 @pytest.fixture
@@ -122,7 +123,7 @@ async def test_aiokafka_with_a_certificate(users: Users, known: None, authority:
 
 
 def test_strangers_see_what_everybody_may_see(users: Users, known: None, authority: Authority) -> None:
-    """An ACL for everybody lets them in, with TLS and without."""
+    """An ACL for ANONYMOUS lets them in, with TLS and without."""
     ca = {"ssl.ca.location": str(authority.path), "security.protocol": "SSL"}
     for settings in ({}, ca):
         assert topics({"bootstrap.servers": users.bootstrap, **settings}) == {"other"}

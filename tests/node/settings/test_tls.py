@@ -67,17 +67,69 @@ OPEN = GOOD.replace('client = "127.0.0.1:9092"', 'client = "10.0.0.1:9092"').rep
 )
 
 
-def test_listeners_with_tls_may_be_reachable(tmp_path: Path) -> None:
-    assert load(write(tmp_path, OPEN + TLS + PEER_TLS)).client_listen.host == "10.0.0.1"
+ON, CA = '[security]\naccess_control = "on"\n', 'client_ca = "ca.pem"\n'
+REQUIRED = CA + 'client_certificates = "required"\n'
+PORTS = ("client", "kafka", "schemas", "console", "metrics", "named client", "named kafka")
+
+
+def reachable_at(port: str) -> str:
+    """Return settings in which other machines reach only this port."""
+    if port == "client":
+        return GOOD.replace('client = "127.0.0.1:9092"', 'client = "10.0.0.1:9092"')
+    if port.startswith("named"):
+        return f'{GOOD}\n[listeners.outside.listen]\n{port.split()[1]} = "10.0.0.1:7000"\n'
+    return GOOD.replace("[listen]", f'[listen]\n{port} = "10.0.0.1:7000"')
+
+
+@pytest.mark.parametrize("port", PORTS)
+@pytest.mark.parametrize(
+    ("security", "protected"),
+    [
+        (TLS, ()),
+        (ON.replace('"on"', '"report"') + TLS, ()),
+        (TLS + CA + 'client_certificates = "none"', ()),
+        (TLS + CA, ("client", "named client")),
+        (TLS + REQUIRED, PORTS),
+        (ON + TLS, PORTS),
+        ("[security]\nallow_insecure_listen = true\n" + TLS, PORTS),
+    ],
+)
+def test_beyond_loopback_a_port_needs_logins(tmp_path: Path, port: str, security: str, protected) -> None:
+    path = write(tmp_path, reachable_at(port) + security)
+    if port in protected:
+        assert "10.0.0.1" in {one.host for one in load(path).listen_addresses().values()}
+        return
+    with pytest.raises(
+        ConfigError, match=rf"listen\.{port.removeprefix('named ')}: .* from other machines without a login; set"
+    ):
+        load(path)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_guarded"),
+    [
+        (reachable_at("metrics") + ON + TLS, True),
+        (reachable_at("metrics") + ON + TLS + CA, True),
+        (reachable_at("metrics") + ON + TLS + REQUIRED, False),
+        (reachable_at("metrics") + ON + "allow_insecure_listen = true", False),
+        (reachable_at("metrics") + ON + "allow_insecure_listen = true\nrequire_login = true", True),
+        (reachable_at("metrics").replace("10.0.0.1", "127.0.0.1") + ON, False),
+    ],
+)
+def test_when_metrics_need_a_user(tmp_path: Path, text: str, is_guarded: bool) -> None:
+    assert load(write(tmp_path, text)).guards_metrics is is_guarded
 
 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        (TLS, "listen.peer: 10.0.0.1:9093 is reachable from other machines without TLS; configure [security.peer_tls]"),
+        (
+            TLS + REQUIRED,
+            "listen.peer: 10.0.0.1:9093 is reachable from other machines without TLS; configure [security.peer_tls]",
+        ),
         (PEER_TLS, "listen.client: 10.0.0.1:9092 is reachable from other machines without TLS"),
-        (TLS + "plaintext = true" + PEER_TLS, "listen.client: "),
-        (TLS + PEER_TLS + 'mode = "used"', "listen.peer: "),
+        (TLS + REQUIRED + "plaintext = true" + PEER_TLS, "listen.client: "),
+        (TLS + REQUIRED + PEER_TLS + 'mode = "used"', "listen.peer: "),
     ],
 )
 def test_listeners_that_may_be_used_without_tls(tmp_path: Path, text: str, message: str) -> None:

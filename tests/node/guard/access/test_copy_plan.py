@@ -88,7 +88,7 @@ class Site:
 
     def may(self, name, need):
         user = self.table.users.get(name)
-        return bool(user and user.administrator) or allows(acls_of(self.table, name, "127.0.0.1"), need)
+        return bool(user and user.administrator) or allows(acls_of(self.table, CallerIdentity(name, "127.0.0.1")), need)
 
     def reads(self, name, what="orders"):
         return self.may(name, RequiredPermission(READ, TOPIC, what))

@@ -1,8 +1,8 @@
-"""Which requests the console takes for those of its own pages."""
+"""Which requests an HTTP port takes for those of another site's pages."""
 
 import pytest
 
-from penstock.node.listeners.console.origins import FOREIGN, OriginPolicy
+from penstock.node.network.http_origins import FOREIGN, OriginPolicy
 from penstock.node.settings.config import Endpoint
 
 pytestmark = pytest.mark.long
@@ -21,6 +21,21 @@ def test_a_host_that_is_this_node(host: str) -> None:
 @pytest.mark.parametrize("host", ["attacker.example:8480", "127.0.0.1.attacker.example", "", "[", "localhost.example"])
 def test_a_name_that_somebody_else_gave_this_node(host: str) -> None:
     assert "is not known as" in SITE.refuses({"host": host}, has_tls=False)
+
+
+@pytest.mark.parametrize(
+    ("host", "is_refused"),
+    [
+        ("", False),
+        ("Node1.example:8081", False),
+        ("host.docker.internal:8081", False),
+        ("a.example", True),
+        ("[", True),
+    ],
+)
+def test_the_names_that_programs_may_use(host: str, is_refused: bool) -> None:
+    assert bool(SITE.refuses_program([(b"host", host.encode())], has_tls=False)) is is_refused
+    assert not SITE.refuses_program([(b"host", host.encode())], has_tls=True)
 
 
 def test_over_tls_the_certificate_proves_the_name() -> None:

@@ -1,0 +1,38 @@
+"""Which rights callers without a login lose when a node is upgraded."""
+
+from dataclasses import replace
+
+import pytest
+
+from penstock.client import Acl, BrokerDescription
+from penstock.client.admin.wildcards import wildcard_admits_all
+from penstock.client.cli.nodes.upgrade_notes import only_by_wildcard
+
+pytestmark = pytest.mark.long
+
+ANYONE = Acl("User:*", "read", "topic", "prices")
+NAMED = replace(ANYONE, principal="User:ANONYMOUS")
+
+
+@pytest.mark.parametrize(("version", "admits"), [("", True), ("0.9.0", True), ("0.21.0", True), ("0.22.0", False)])
+def test_the_versions_in_which_the_wildcard_needs_no_login(version: str, admits: bool) -> None:
+    broker = BrokerDescription(1, "a", 1, "", 1, fenced=False, durability="commit", voter=True, version=version)
+    assert wildcard_admits_all(broker) is admits
+
+
+@pytest.mark.parametrize(
+    ("other", "is_lost"),
+    [
+        (NAMED, False),
+        (replace(NAMED, operation="all", resource_name="pri", prefixed=True), False),
+        (replace(NAMED, resource_name="*", denies=True), False),
+        (replace(ANYONE, denies=True), False),
+        (replace(NAMED, operation="describe"), True),
+        (replace(NAMED, host="10.0.0.7"), True),
+        (replace(NAMED, resource_type="group"), True),
+        (replace(NAMED, resource_name="pri"), True),
+        (replace(NAMED, principal="User:ann"), True),
+    ],
+)
+def test_a_right_is_lost_unless_another_acl_decides_it(other: Acl, is_lost: bool) -> None:
+    assert only_by_wildcard([ANYONE, other], "User:ANONYMOUS") == [ANYONE] * is_lost
