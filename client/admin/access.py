@@ -100,7 +100,7 @@ class Acl:
     """A rule that allows or denies an operation. What no ACL allows is denied, and a denial takes precedence."""
 
     principal: str
-    """`User:alice`, `Role:writers` for all users with this role, or `User:*` for everybody."""
+    """`User:alice`, `Role:writers` for all users with this role, or `User:*` for all who have logged in."""
     operation: Operation | str
     resource_type: ResourceType | str
     resource_name: str

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from penstock.client.admin.access import CLUSTER_NAME, Acl, UserDescription
-from penstock.client.backup.plans.acl_text import ANYONE
+from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE
 from penstock.client.mirror.topics import GroupSelection, TopicSelection
 
 ANY = "*"
@@ -170,7 +170,9 @@ class _SiteRights:
             return dict.fromkeys(_ALL, -1)
         allowed, denied = dict.fromkeys(_ALL, 0), dict.fromkeys(_ALL, 0)
         for key in self._keys(user, host):
-            for total, part in zip((allowed, denied), self._of_principal(*key), strict=True):
+            allows, denies = self._of_principal(*key)
+            needs_login = key[0] == ANYONE and f"User:{user}" == ANONYMOUS
+            for total, part in ((allowed, {} if needs_login else allows), (denied, denies)):
                 for operation, samples in part.items():
                     total[operation] |= samples
         return {one: allowed[one] & ~denied[one] if denied[one] else allowed[one] for one in _ALL}

@@ -13,12 +13,10 @@ from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError, some
 from penstock.client.backup.formats.backup_format import TopicBackup
-from penstock.client.backup.plans.acl_text import ANYONE, wildcard_warning
 from penstock.client.backup.plans.cluster_history import ClusterHistory, has_foreign_topics, history_of
 from penstock.client.backup.plans.metadata_plan import (
     MetadataEntries,
     acl_name,
-    added_acls,
     added_names,
     counter_commands,
     covers,
@@ -101,7 +99,6 @@ class MetadataRestore:
             self._leave_out(kind, kind.name, self._saved.commands[kind], commands)
         if kind is ACLS:
             self._note_lost_denials(commands)
-            await self._note_wildcards(commands)
         self._planned[kind] = commands
         await self._send(kind, validate_only=True)
         return added_names(commands, self._present.commands[kind])
@@ -156,13 +153,6 @@ class MetadataRestore:
             if lost := [acl_name(one) for one in before if (one.principal, one.host, one.operation) not in denied]:
                 text = f"warning: topic {name} may be open to more users than in the backup, where an ACL {some(lost)}"
                 self._result.notes.append(f"{text}. See `penstock acl list`")
-
-    async def _note_wildcards(self, planned: Iterable[MetadataCommand]) -> None:
-        """Warn if this cluster admits callers without a login. A backup does not say whether its cluster did."""
-        added, present = added_acls(planned), added_acls(self._present.commands[ACLS])
-        has_wildcard = any(acl.principal == ANYONE for acl in added)
-        if has_wildcard and (warning := wildcard_warning(added, present, await self._cluster.identity())):
-            self._result.notes.append(f"warning: {warning}")
 
     # ---- schemas
 

@@ -318,16 +318,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
         many="other machines can reach {nodes}",
         each="{listeners}",
     ),
-    "ANONYMOUS_ACCESS": ConditionText(
-        "no effect yet, but whoever reaches the node may do what is allowed to all users",
-        "set security.require_login = true on each node. If callers without a login are meant, add the same ACLs for "
-        "ANONYMOUS, which ends this warning",
-        one="broker {node_id} serves callers without a login, and ACLs for User:* let them {allowed}",
-        many="{nodes} serve callers without a login",
-        each="ACLs for User:* let them {allowed}",
-    ),
     "LOGIN_NOT_REQUIRED_EVERYWHERE": ConditionText(
-        "no effect yet, but at these nodes, callers without a login read /metrics and do what ACLs allow to all users",
+        "no effect yet, but at these nodes, callers without a login may read /metrics and do what ACLs allow them",
         'set security.require_login = true and access_control = "on" on these nodes, and restart them in turn',
         one="brokers {lacking} do not require a login, although brokers {requiring} do",
     ),

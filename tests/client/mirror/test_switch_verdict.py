@@ -216,7 +216,11 @@ def test_the_denial_of_a_planned_switch_counts_here_and_not_at_the_source(is_at_
 def test_callers_without_a_login_count_only_if_the_source_admits_them():
     anyone = Acl("User:*", "read", "topic", "orders")
     assert compared(site(anyone), site(anyone)).users == []
-    assert compared(site(anyone, requires_login=False), site(anyone)).users == ["ANONYMOUS"]
+    assert compared(site(anyone, requires_login=False), site(anyone)).users == []
+    nobody = Acl("User:ANONYMOUS", "read", "topic", "orders")
+    assert compared(site(nobody), site()).users == []
+    assert compared(site(nobody, requires_login=False), site(nobody)).users == ["ANONYMOUS"]
+    assert compared(site(nobody, requires_login=False), site(anyone, requires_login=False)).users == ["ANONYMOUS"]
     assert compared(site(anyone), site()).notes[0] == "any other user lacks READ on topic orders here"
 
 
