@@ -4,16 +4,18 @@ Anything that no ACL allows is denied. A DENY wins over any ALLOW. The permissio
 resource implies the permission to describe it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
 
 from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER, CallerIdentity
 from penstock.node.network.addresses import is_same_host
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.raft.metadata.access import ANY, ANYONE, AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 _ANONYMOUS = f"User:{ANONYMOUS_USER}"
 _ALL = int(v1.OPERATION_ALL)
+_ON_RECORDS = frozenset({v1.OPERATION_READ, v1.OPERATION_WRITE})
 _INCLUDED_IN: dict[int, frozenset[int]] = {
     v1.OPERATION_DESCRIBE: frozenset({v1.OPERATION_READ, v1.OPERATION_WRITE, v1.OPERATION_DELETE, v1.OPERATION_ALTER}),
     v1.OPERATION_DESCRIBE_CONFIGS: frozenset({v1.OPERATION_ALTER_CONFIGS}),
@@ -85,14 +87,26 @@ def users_concerned(old: AccessControlImage, new: AccessControlImage) -> Callabl
     return is_concerned
 
 
-def allows(acls: Iterable[AclInfo], need: RequiredPermission) -> bool:
+def allows(acls: Collection[AclInfo], need: RequiredPermission) -> bool:
     """Return whether the ACLs that apply to the caller allow this."""
     deciding_acl = deciding(acls, need)
     return deciding_acl is not None and not deciding_acl.denies
 
 
-def deciding(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
-    """Return the deciding ACL: one that denies, or else the first that allows, or None if there is neither."""
+def deciding(acls: Collection[AclInfo], need: RequiredPermission) -> AclInfo | None:
+    """Return the deciding ACL: one that denies, or else the first that allows, or None if there is neither.
+
+    A queue's default dead-letter topic has records of its origin, and a retry makes jobs of them. So to read or write
+    it takes that right on the origin too.
+    """
+    acl = _deciding_by_name(acls, need)
+    is_content = need.resource_type == v1.RESOURCE_TYPE_TOPIC and need.operation in _ON_RECORDS
+    if acl is not None and not acl.denies and is_content and (origin := origin_topic(need.name)):
+        return deciding(acls, need._replace(name=origin))
+    return acl
+
+
+def _deciding_by_name(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
     granting = {need.operation, _ALL} | _INCLUDED_IN.get(need.operation, frozenset())
     allowing = None
     for acl in acls:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import re2
 
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_PARTITIONS, MAX_PATTERN, MAX_SUBSCRIBED_TOPICS, topic_name_problem
 from penstock.protocol.reasons import Reason
@@ -63,11 +64,15 @@ class SubscribableTopics:
         )
 
     def matching(self, pattern: str) -> frozenset[bytes]:
-        """Return the ids of the topics that a checked or stored pattern selects. Raises INVALID_SUBSCRIPTION."""
+        """Return the ids of the topics that a checked or stored pattern selects. Raises INVALID_SUBSCRIPTION.
+
+        No pattern selects a queue's default dead-letter topic, whose records the group may have had already.
+        """
         topic_ids = self._matched.get(pattern)
         if topic_ids is None:
             matches, beginning = _compiled_as_stored(pattern).fullmatch, TopicPatternMatcher(pattern).beginning
-            topic_ids = frozenset(one for name, one in self.ids.items() if name.startswith(beginning) and matches(name))
+            names = (name for name in self.ids if name.startswith(beginning) and not origin_topic(name))
+            topic_ids = frozenset(self.ids[name] for name in names if matches(name))
             if len(self._matched) < MATCHED_PATTERNS:
                 self._matched[pattern] = topic_ids
         return topic_ids
