@@ -243,6 +243,7 @@ MUTANTS = [
         "53",
         "all suspects that a worker held in their last delivery are given up",
         (Suspects, "on_lost", "together == 1", "True"),
+        first_seed=2_000,
     ),
     _mutant(
         "no topic, no letter",

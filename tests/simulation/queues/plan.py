@@ -56,6 +56,7 @@ RARE = {
     "look_past_gap": 1.0,
     "invalid_delay": 0.3,
     "trim_and_retry": 0.7,
+    "hang": 0.1,
 }
 """Likewise, but only from FIRST_RARE_SEED on, since tests and mutants name the seeds below it."""
 FIRST_RARE_SEED = 2_000

@@ -55,6 +55,7 @@ class Worker:
     """One process. `line(request, timeout_s)` returns the queue's id and a WorkerResponse, or raises PenstockError.
 
     `mood.is_calm`: it does each job at once. `mood.rests_until`: it takes nothing before that time.
+    `mood.hangs_until`: it settles nothing before that time.
     """
 
     def __init__(self, name, habits, line, mood, rng):
@@ -125,7 +126,7 @@ class Worker:
             action = AGAIN if is_poison else rng.choices(tuple(ACTIONS), tuple(ACTIONS.values()))[0]
             delay_ms = rng.choice((0, 0, 50, 900)) if action == AGAIN and not self._habits.is_member else 0
         self._held -= 1
-        if action is None:
+        if action is None or (self._scheduler.now < self._mood.hangs_until and not self._mood.is_calm):
             return
         settlement = self._settlement(held, action, delay_ms)
         share = 0.8 if self._habits.is_patient and not self._mood.is_calm else 0.2

@@ -77,7 +77,7 @@ class World:
         self.state = StateLog(self)
         self.logs, self.nodes, self._workers = {}, [], {}
         self.is_calm = False
-        self.rests_until = self._outage_until = 0.0
+        self.rests_until = self.hangs_until = self._outage_until = 0.0
         self._letter_limit = 0, 0.0
         self._limits = ExitStack()
         self._produced = 0
@@ -387,6 +387,10 @@ class World:
         habits, task = self._workers[number]
         task.cancel()
         self._start_worker(number, habits)
+
+    def _hang(self, rng):
+        """For several leases, no job is settled. So batches of suspects reach their last delivery."""
+        self.hangs_until = self.scheduler.now + 2 + 4 * rng.random()
 
     def _change_worker(self, rng):
         number = rng.randrange(len(self._workers))
