@@ -158,7 +158,7 @@ def _number(delivery: Delivery) -> int:
 
 
 class TooManyDeliveries:
-    """A delivery has a number above the queue's limit (rule 53)."""
+    """A job is delivered after its last attempt, or again although it has only one delivery (rule 53)."""
 
     kind: ClassVar[str] = "too-many-deliveries"
 
@@ -167,7 +167,8 @@ class TooManyDeliveries:
         for queue in facts.queues:
             for deliveries in queue.deliveries.values():
                 last = max(deliveries, key=_number)
-                if last.number > queue.max_deliveries:
+                failed = {one.number for one in deliveries if one.number < last.number and one.surely(AGAIN)}
+                if len(failed) >= queue.max_deliveries or last.number > queue.max_deliveries == 1:
                     message = (
                         f"{_describe_delivery(last)} as delivery {last.number}; the limit is {queue.max_deliveries}"
                     )

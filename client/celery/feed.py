@@ -57,9 +57,9 @@ class Taken(NamedTuple):
 
     @property
     def is_over(self) -> bool:
-        """Whether its lease has ended. Only the cluster can say so of a last one, since no other worker follows."""
+        """Whether its lease has ended. Only the cluster can say so of an only one, since no other worker follows."""
         lease = self.job.lease
-        return lease.is_settled or lease.is_lost or (not lease.is_last and self.reader.now_ms() >= lease.until_ms)
+        return lease.is_settled or lease.is_lost or (not lease.is_only and self.reader.now_ms() >= lease.until_ms)
 
     def settle(self, outcome: Outcome) -> None:
         """Settle the job in the background. Any thread may call it."""
@@ -99,14 +99,14 @@ class Feed:
         with self._opening:
             if self._reader is None:
                 cluster = self._cluster
-                cluster.make_queue(self.queue)  # a reader would create it too, but without a dead-letter topic
+                cluster.make_queue(self.queue)  # a reader would create it too, but without Celery's dead-letter topic
                 name, topics = cluster.names.queue(self.queue), tuple(cluster.topics_of(self.queue))
                 config = QueueConfig(name, topics, lease_ms=cluster.settings.lease_ms, auto_extend_ms=AUTO_EXTEND_MS)
                 self._reader = self._readers.open(config)
             return self._reader
 
     def close(self) -> None:
-        """Send the settlements. The deliveries of unsettled jobs count. A later `open` begins anew."""
+        """Send the settlements. Unsettled jobs become suspects. A later `open` begins anew."""
         with self._opening:
             reader, self._reader = self._reader, None
         if reader is not None:

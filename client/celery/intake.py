@@ -118,7 +118,7 @@ class Intake:
                 self._changed.notify_all()
             if one is None:
                 return None
-            if (job := one.job.job).lease.is_last and job.deliveries > 1:
+            if (job := one.job.job).lease.is_at_limit and job.deliveries > 1:
                 LOG.warning(_LAST, one.queue, job.deliveries)
             if self._is_ordered or self._prefetch.wanted(one.queue):
                 self._changed.notify_all()

@@ -1,6 +1,6 @@
 """The readers of a channel's queues. They share one client, so that a further queue costs no connection or metadata.
 
-They also share one `Separation`, which keeps suspects apart. Only the client's event loop uses it.
+They also share one `Separation`, which lets suspects run alone. Only the client's event loop uses it.
 """
 
 import asyncio
@@ -42,9 +42,9 @@ WORDING = Wording(
     over=f"the lease of a task has run out, so another worker may run it: %(jobs)s. {_CAUSE}",
     last_over=f"the last lease of a task has run out, so it may become a dead letter: %(jobs)s. {_CAUSE}. {_RETRY}",
     lost="the lease of a task has ended, so another worker may run it: %(jobs)s",
-    last_lost=f"the last lease of a task has ended, so it is a dead letter: %(jobs)s. {_RETRY}",
+    last_lost=f"the last lease of a task has ended, so it may be a dead letter: %(jobs)s. {_RETRY}",
     given_up=f"a task becomes a dead letter: %(jobs)s: %(why)s. {_RETRY}",
-    used_up=f"a task becomes a dead letter after its last delivery: %(jobs)s: %(why)s. {_RETRY}",
+    used_up=f"a task becomes a dead letter after its last attempt: %(jobs)s: %(why)s. {_RETRY}",
     unsettled="some acks of queue %(queue)r are not confirmed, so their tasks may run again: %(why)s",
 )
 _METADATA = attrgetter("cluster.GetMetadata")
@@ -90,7 +90,7 @@ class Readers:
         return self.run(self._open(config))
 
     def drop(self, reader: QueueReader) -> None:
-        """Send a reader's settlements, and close it. The deliveries of its unsettled jobs count."""
+        """Send a reader's settlements, and close it. Its unsettled jobs become suspects."""
         self.run(self._drop(reader))
 
     def stop_polling(self) -> None:
@@ -98,7 +98,7 @@ class Readers:
         self.call_soon(self._stop_polling)
 
     def close(self, give_up_s: float | None) -> None:
-        """Send all settlements, and close the client. The deliveries of unsettled jobs count.
+        """Send all settlements, and close the client. Unsettled jobs become suspects.
 
         From the monotonic time `give_up_s` on, it waits only while some node answers.
         """

@@ -23,7 +23,7 @@ from penstock.client.consumer.queue.jobs import Lease
 REPEAT_S = 60.0
 """How often a worker warns that it has not started a task."""
 ANSWER_S = 2.0
-"""How long a task waits to hear whether its last lease is lost, if that is over by the worker's clock."""
+"""How long a task waits to hear whether its only lease is lost, if that is over by the worker's clock."""
 _LOCAL_POOLS = frozenset(f"celery.concurrency.{name}" for name in ("thread", "gevent", "eventlet", "solo"))
 """The pools that run a task in the worker's own process. It may wait in them for a thread or a greenlet."""
 _NOT_STARTED = (
@@ -46,14 +46,14 @@ def install() -> None:
 def is_over(lease: Lease, now_ms: int) -> bool:
     """Return whether the queue may give this job to another worker, or has given it up.
 
-    The clock is asked, since after a pause the client may not have looked at it yet. A job in its last delivery goes to
+    The clock is asked, since after a pause the client may not have looked at it yet. A job with one delivery goes to
     nobody else, and its lease may still be extended, as after an outage. So only the queue's word ends that.
     """
-    return lease.is_settled or lease.is_lost or (not lease.is_last and now_ms >= lease.until_ms)
+    return lease.is_settled or lease.is_lost or (not lease.is_only and now_ms >= lease.until_ms)
 
 
 def _is_over_once_answered(lease: Lease) -> bool:
-    """After a pause, the answer to the extension of a last lease is still on its way."""
+    """After a pause, the answer to the extension of an only lease is still on its way."""
     until_s = time.monotonic() + ANSWER_S
     while not is_over(lease, now_ms := _CLOCK.monotonic_ms()):
         if now_ms < lease.until_ms or time.monotonic() >= until_s:
@@ -141,7 +141,7 @@ class _Start:
         request = self._request
         if not lease.is_settled and time.monotonic() >= _next_warning_s:
             _next_warning_s = time.monotonic() + REPEAT_S
-            fate = "the queue makes it a dead letter" if lease.is_last else "the queue delivers it again"
+            fate = "the queue makes it a dead letter" if lease.is_only else "the queue delivers it again"
             LOG.warning(_NOT_STARTED, request.name, request.id, fate, lease.duration_ms)
         state.reserved_requests.discard(request)
         if state.requests.get(request.id) is request:  # or else this worker has its next delivery already

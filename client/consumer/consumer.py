@@ -197,8 +197,7 @@ class Consumer(ConsumerBase[V, K]):
 
         With a queue, each is a `Job` whose lease is running. The default is then one job, or up to 500 if the
         application settles that many in a tenth of a second. The answer to a call that is under way may take a second
-        longer. Jobs that are suspected of killing workers may prolong a poll until it has reached the jobs behind them.
-        With `auto_extend_ms`, polls are empty while one of those is in its last delivery.
+        longer. A program that holds suspects in their last delivery gets only a limited number of those.
         """
         runtime = self._runtime
         if runtime.queue is not None:
@@ -328,16 +327,13 @@ class Consumer(ConsumerBase[V, K]):
     def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "", untouched: bool = False) -> None:
         """Put jobs back, for any worker to get after `delay_ms` (at most 366 days). See `done`.
 
-        A job that has had the queue's last delivery is given up instead, with this `reason`. `untouched` is for
+        A job that has had `max_deliveries` attempts is given up instead, with this `reason`. `untouched` is for
         jobs on which no work was done: this delivery does not count.
         """
         self._runtime.in_queue().settle_by_hand(jobs, UNTOUCHED if untouched else AGAIN, delay_ms, reason)
 
     def give_up(self, *jobs: JobOrMany, reason: str = "") -> None:
-        """Send jobs to the queue's dead-letter topic, with the first 1,024 bytes of `reason`. See `done`.
-
-        If the queue has no such topic, they are only counted and logged.
-        """
+        """Make dead letters of jobs, with the first 1,024 bytes of `reason`. See `done`."""
         self._runtime.in_queue().settle_by_hand(jobs, GIVE_UP, 0, reason)
 
     async def extend(self, *jobs: JobOrMany) -> None:
@@ -383,16 +379,15 @@ class Consumer(ConsumerBase[V, K]):
         - `concurrency`: how many handlers run at the same time.
         - `parse`: the handler is called with what this returns for the record. If it raises, the record has failed.
         - `on_failure`: what to do with a record whose handler raises: Stop(), Skip(), Retry(...) or DeadLetter(topic).
-          The default is Stop(). With a queue it is retries, until the job becomes a dead letter. If the queue has no
-          dead-letter topic, they never end.
+          The default is Stop(). With a queue it is retries, until the job becomes a dead letter.
         - `max_in_flight`: the most records that are taken and not committed yet; a crash may repeat that many.
         - `commit_interval_ms`: time between two commits in the background.
         - `keyless`: handle records without a key in the order of their "partition", or in "any" order.
         - `cancel_lost`: cancel asynchronous handlers of partitions that were lost.
         - `tracing`: make a span of OpenTelemetry for each call, which continues the record's trace (docs/tracing.md).
         - `job_timeout_ms`: how long the handler of a queue's job may take. Then a coroutine is cancelled, and the
-          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long, if the queue
-          has a dead-letter topic. The default is 5 minutes (`max_poll_interval_ms`) plus one lease.
+          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long. The default
+          is 5 minutes (`max_poll_interval_ms`) plus one lease.
         - `stop_timeout_ms`: how long running handlers may go on when process() ends. Then coroutines are cancelled,
           threads are left behind, and their records come again. The default is 25,000 with a queue, else no limit.
         - `context`: each "call" of the handler has its own copy of the context. With "worker", each of the

@@ -1,13 +1,16 @@
-"""Suspects are kept apart by degrees: what `process`, polls and Celery do after kills, and with jobs that kill."""
+"""What `process`, polls and Celery do after kills, and with jobs that kill."""
 
-import asyncio
 import random
 from functools import partial
 
 import pytest
 
-from penstock.client.consumer.queue.reader import QueueReader
+from penstock.client import DeadLetter, Retry
+from penstock.client.consumer.queue.core import DONE, WorkerCore
 from penstock.client.consumer.queue.suspects import ALONE_MS, Separation
+from penstock.node.coordinators.queue.partition import QueuePartition
+from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.coordinators.queue.suspects import Suspects
 from tests.mutation import SourceMutant
 from tests.simulation.queues.killed_workers import (
     HOUR_MS,
@@ -19,19 +22,23 @@ from tests.simulation.queues.killed_workers import (
     pool,
     process,
     reaper,
+    scheduled,
 )
 
-STRICT = {"process": process, "auto_extend_ms": extended_pool, "celery": celery}
+HANDLERS = {"process": process, "celery": celery}
 """The programs in which a last delivery runs beside nothing."""
-ALL = STRICT | {"pool": pool, "reaper": reaper}
+ALL = HANDLERS | {"auto_extend_ms": extended_pool, "pool": pool, "reaper": reaper}
+SCHEDULED = {
+    "polls until none is left": scheduled,
+    "extends its leases": partial(scheduled, auto_extend_ms=HOUR_MS),
+    "polls once": partial(scheduled, polls=1),
+}
 BATCHES = {
     "ends at an empty poll": batches,
     "waits for a full batch": partial(batches, timeout_s=0.1, at_empty="waits"),
     "iterates": partial(batches, timeout_s=None, at_empty="waits"),
 }
 WAITING = ["waits for a full batch", "iterates"]
-UNLUCKY = {"auto_extend_ms": {17: {("a", 0)}}}
-"""On this day a worker is killed in the very millisecond in which it asks for a suspect, and gets a last delivery."""
 pytestmark = pytest.mark.long
 
 
@@ -41,21 +48,56 @@ def with_suspects(count, lost, jobs=200, **settings):
     return world
 
 
+# ---- scheduled workers
+
+
+def run_nightly(world, program, new_jobs=10):
+    world.run_once(program)
+    world.run(45)
+    world.send(new_jobs)
+    world.run(1)
+
+
+@pytest.mark.parametrize("name", SCHEDULED)
+@pytest.mark.parametrize("max_deliveries", [2, 3, 5, 20])
+@pytest.mark.parametrize("deaths", [2, 4, 10])
+def test_a_scheduled_worker_recovers_within_two_runs(name, max_deliveries, deaths):
+    world = World({"a": 100}, max_deliveries=max_deliveries)
+    for _ in range(deaths):
+        run_nightly(world, partial(SCHEDULED[name], dies=True))
+    run_nightly(world, SCHEDULED[name])
+    world.run_once(SCHEDULED[name])
+    assert (world.done, max(world.starts.values()), world.given_up) == (world.jobs, 1, set())
+
+
+@pytest.mark.parametrize("name", SCHEDULED)
+@pytest.mark.parametrize("max_deliveries", [2, 5])
+@pytest.mark.parametrize("bad", [("a", 0), ("a", 99)], ids=str)
+def test_it_finds_a_job_that_kills_it_although_new_jobs_keep_coming(name, max_deliveries, bad):
+    world, runs = World({"a": 100}, fatal={bad: 0}, max_deliveries=max_deliveries), 0
+    while not world.given_up and runs < 30:
+        run_nightly(world, SCHEDULED[name])
+        runs += 1
+    for _ in range(3):
+        run_nightly(world, SCHEDULED[name], new_jobs=0)
+    assert (world.jobs - world.done, world.given_up) == ({bad}, {bad})
+
+
 # ---- workers that collect batches
 
 
 @pytest.mark.parametrize("name", BATCHES)
-@pytest.mark.parametrize("settings", [{}, {"letters": False}, {"keys": 100}], ids=str)
-@pytest.mark.parametrize(("kills", "extra_s"), [(2, 1), (3, 2)])
-def test_a_worker_that_collects_batches_does_all_jobs_after_kills(name, settings, kills, extra_s):
+@pytest.mark.parametrize("settings", [{}, {"keys": 100}], ids=str)
+@pytest.mark.parametrize("kills", [2, 3])
+def test_a_worker_that_collects_batches_does_all_jobs_after_kills(name, settings, kills):
     world = with_suspects(50, kills, **settings)
     usual_s = 4 + 5 * (name == "ends at an empty poll")
-    assert world.run_once(BATCHES[name]) < usual_s + 0.5 + extra_s
+    assert world.run_once(BATCHES[name]) < usual_s + 0.5
     assert (world.done, max(world.starts.values()), world.is_finished) == (world.jobs, 1, True)
 
 
 @pytest.mark.parametrize("name", WAITING)
-@pytest.mark.parametrize("settings", [{}, {"letters": False}, {"keys": 100}], ids=str)
+@pytest.mark.parametrize("settings", [{}, {"keys": 200}], ids=str)
 @pytest.mark.parametrize("max_deliveries", [2, 3, 5])
 def test_one_that_waits_for_full_batches_gets_last_deliveries_within_a_lease(name, settings, max_deliveries):
     world = with_suspects(50, max_deliveries - 1, max_deliveries=max_deliveries, **settings)
@@ -63,21 +105,14 @@ def test_one_that_waits_for_full_batches_gets_last_deliveries_within_a_lease(nam
     assert (world.done, max(world.starts.values()), world.is_finished) == (world.jobs, 1, True)
 
 
-@pytest.mark.parametrize("settings", [{}, {"letters": False}, {"keys": 200}], ids=str)
+@pytest.mark.parametrize("settings", [{}, {"keys": 200}], ids=str)
 @pytest.mark.parametrize("max_deliveries", [2, 3, 5])
-def test_one_that_ends_at_an_empty_poll_leaves_only_last_deliveries_for_its_next_runs(settings, max_deliveries):
+def test_one_that_ends_at_an_empty_poll_does_all_within_two_runs(settings, max_deliveries):
     world = with_suspects(10, max_deliveries - 1, max_deliveries=max_deliveries, **settings)
     world.run_once(batches)
-    assert "keys" in settings or world.done >= {("a", offset) for offset in range(10, 200)}
-    for _ in range(9):
-        world.run_once(batches)
+    assert world.done >= {("a", offset) for offset in range(10, 200)}
+    world.run_once(batches)
     assert (world.done, max(world.starts.values()), world.is_finished) == (world.jobs, 1, True)
-
-
-@pytest.mark.parametrize("kills", [2, 3, 4])
-def test_it_is_warned_if_it_leaves_some(kills, caplog):
-    with_suspects(10, kills).run_once(batches)
-    assert ("may have more jobs in their last delivery" in caplog.text) == (kills == 4)
 
 
 @pytest.mark.parametrize("auto_extend_ms", [None, HOUR_MS])
@@ -89,53 +124,33 @@ def test_no_poll_is_empty_before_a_last_delivery(kills, timeout_s, auto_extend_m
     assert world.done == world.jobs
 
 
-@pytest.mark.parametrize(
-    ("count", "timeout_s"), [(50, 0), (1_000, 1), pytest.param(5_000, 1, marks=pytest.mark.nightly)]
-)
-def test_a_poll_gets_the_ordinary_jobs_behind_any_number_of_last_deliveries(count, timeout_s):
-    world = with_suspects(count, 1, jobs=count + 150, max_deliveries=2)
-    world.run_once(partial(batches, timeout_s=timeout_s))
-    assert world.done >= {("a", offset) for offset in range(count, count + 150)}
-    assert len(world.done) <= 150 + 4  # one last delivery in each batch
-
-
-def test_the_time_for_passing_last_deliveries_does_not_bring_them_together():
-    world = with_suspects(600, 1, jobs=600, max_deliveries=2, lease_ms=3_000)
-    world.run_once(partial(batches, timeout_s=1), limit_s=10)
-    assert (world.done, world.stands["a"].partition.totals[:2]) == ({("a", 0)}, [1, 0])
-
-
-def test_nor_does_the_time_for_passing_them_again_after_some_ordinary_jobs():
-    world = with_suspects(600, 1, jobs=601, max_deliveries=2, lease_ms=3_000)
+@pytest.mark.parametrize("auto_extend_ms", [None, HOUR_MS])
+@pytest.mark.parametrize("count", [50, 1_000])
+def test_a_poll_gets_the_ordinary_jobs_behind_any_number_of_last_deliveries(count, auto_extend_ms):
+    world = with_suspects(count, 2, jobs=count + 150, max_deliveries=3)
 
     async def program(worker):
-        reader = worker.reader()
-        batch = await reader.poll(50, 0) + await reader.poll(50, 0)
-        assert [job.offset for job in batch] == [0, 600]
-        for _ in range(15):  # all that were passed become due
-            await asyncio.sleep(1)
-            await reader.extend(batch)
-        assert await reader.poll(50, 0) == []
+        reader, jobs = worker.reader(auto_extend_ms=auto_extend_ms), []
+        while more := await reader.poll(50, 0):
+            jobs += more
+        assert {job.offset for job in jobs} == {*range(-(-count // 4)), *range(count, count + 150)}
 
-    world.run_once(program, limit_s=30)
+    assert world.run_once(program) < 1
 
 
-@pytest.mark.parametrize("timeout_s", [1.5, 3.3, 5, 20])
-def test_a_poll_that_finds_only_last_deliveries_ends_at_its_timeout_and_has_put_them_back(timeout_s):
-    """After 3.3 s it is passing them for the second time."""
+@pytest.mark.parametrize("timeout_s", [0, 1.5, 20])
+def test_a_poll_that_finds_only_suspects_beyond_its_limit_ends_at_its_timeout(timeout_s):
     world = with_suspects(80, 4, jobs=80)
 
     async def program(worker):
         reader = worker.reader()
-        assert len(await reader.poll(50, timeout_s)) == 1
-        began_s = world.now_s
-        assert await reader.poll(49, timeout_s) == []
-        assert world.now_s - began_s == pytest.approx(timeout_s, abs=0.05)
-        world.scheduler.after(0, worker.kill)
+        assert len(await reader.poll(50, timeout_s)) == 20
+        began_s, calls = world.now_s, world.calls
+        assert await reader.poll(30, timeout_s) == []
+        assert world.now_s - began_s == pytest.approx(timeout_s, abs=0.3)
+        assert world.calls - calls <= timeout_s + 2
 
     world.run_once(program)
-    world.run(32)
-    assert world.stands["a"].partition.dying == 1
 
 
 @pytest.mark.parametrize("name", WAITING)
@@ -174,6 +189,19 @@ def test_a_job_that_kills_a_worker_of_batches_is_the_only_dead_letter(timeout_s,
     assert world.supervise(program, restart_s=11) == {("a", 7)}
 
 
+@pytest.mark.parametrize("count", [1, 100])
+def test_the_jobs_that_a_program_always_leaves_unsettled_become_dead_letters(count):
+    async def program(worker):
+        reader = worker.reader()
+        while True:
+            if (job := await reader.next()).offset >= count:
+                await worker.work(job)
+                reader.settle_by_hand([job], DONE)
+
+    world = World({"a": count + 50}, seconds=lambda _: 0.01)
+    assert world.supervise(program, limit_s=600) == {("a", offset) for offset in range(count)}
+
+
 # ---- slots
 
 
@@ -202,22 +230,32 @@ def test_after_two_kills_so_does_celery_with_many_slots_or_queues(slots, multipl
     worker.kill()
 
 
-def test_after_three_kills_the_suspects_double():
+def test_after_three_kills_a_worker_runs_a_quarter_of_the_suspects_and_fills_its_slots_with_other_jobs():
     world = with_suspects(40, 3, seconds=lambda _: 4)
-    worker, running = Worker(world, process), []
-    for _ in range(4):
-        world.run(3)
-        running.append(len(worker.running))
-        world.run(1.1)
+    worker = Worker(world, process)
+    world.run(1)
     worker.kill()
-    assert running == [1, 2, 4, 8]
+    assert worker.running == {("a", offset) for offset in (*range(10), *range(40, 50))}
+
+
+def test_a_worker_that_makes_room_asks_rarely_and_goes_on_when_another_has_taken_the_job():
+    world = World({"a": 200}, seconds=lambda job: 2 + job[1] % 20, max_deliveries=2)
+    world.stands["a"].take(1, lease_ms=1_000)
+    worker = Worker(world, process)
+    world.run(10)
+    assert (len(worker.running) < 15, world.starts["a", 0], world.calls < 60) == (True, 0, True)
+    other = Worker(world, process)
+    world.run(0.5)
+    assert (len(worker.running), other.running) == (20, {("a", 0)})
+    worker.kill()
+    other.kill()
 
 
 # ---- jobs that kill
 
 
 def bad_day(program, seed):
-    """Return the good jobs that were given up on a day with deploys that kill, and with jobs that do."""
+    """Return the jobs that have met the wrong end on a day with deploys that kill, and with jobs that do."""
     rng = random.Random(seed)
     counts = {"a": 40, "b": 20} if program is celery and seed % 2 else {"a": 60}
     jobs = [(name, offset) for name, count in counts.items() for offset in range(count)]
@@ -226,35 +264,65 @@ def bad_day(program, seed):
     fatal = {job: rng.choice([0, 0.003, 0.05, 0.5, 3, 12]) for job in rng.sample(jobs, rng.randint(1, 3))}
     workers, program = rng.randint(1, 3), partial(program, slots=rng.choice([2, 8, 20]))
     keys = rng.choice([None, None, 15])
-    letters = not keys and rng.random() < 0.7  # nobody writes the letters here, so each would block its key
-    settings = {"max_deliveries": max_deliveries, "keys": keys, "letters": letters}
+    settings = {"max_deliveries": max_deliveries, "keys": keys}
     world = World(counts, seed, seconds=seconds.get, fatal=fatal, **settings)
     world.kill(program, rng.randint(0, min(2, max_deliveries - 2)), scale / 2)
-    return world.supervise(program, workers) - fatal.keys()
+    return world.supervise(program, workers) ^ fatal.keys()
 
 
-@pytest.mark.parametrize("name", STRICT)
+@pytest.mark.parametrize("name", ALL)
 @pytest.mark.parametrize(
-    "seeds", [range(12), pytest.param(range(12, 200), marks=pytest.mark.nightly)], ids=["few", "many"]
+    "seeds", [range(5), pytest.param(range(5, 200), marks=pytest.mark.nightly)], ids=["few", "many"]
 )
 def test_jobs_that_kill_their_workers_are_the_only_dead_letters(name, seeds):
-    unlucky = {seed: lost for seed, lost in UNLUCKY.get(name, {}).items() if seed in seeds}
-    assert {seed: lost for seed in seeds if (lost := bad_day(STRICT[name], seed))} == unlucky
+    assert {seed: wrong for seed in seeds if (wrong := bad_day(ALL[name], seed))} == {}
 
 
-@pytest.mark.parametrize("name", ["pool", "reaper"])
+@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("max_deliveries", [2, 5])
 @pytest.mark.parametrize("seconds", [0.5, 12])
-def test_so_is_one_in_a_worker_that_prefetches_and_extends_no_leases(name, seconds):
-    world = World({"a": 40}, seconds=lambda _: seconds, fatal={("a", 5): 0.05}, max_deliveries=3)
+def test_how_many_workers_a_job_kills(name, max_deliveries, seconds):
+    world = World({"a": 40}, seconds=lambda _: seconds, fatal={("a", 5): 0.05}, max_deliveries=max_deliveries)
     assert world.supervise(partial(ALL[name], slots=8)) == {("a", 5)}
+    assert max_deliveries <= world.kills <= max_deliveries + (0 if name in HANDLERS else 2)
 
 
-def test_short_jobs_keep_their_last_delivery_beside_one_that_kills_at_once():
-    """They may need it, to be retried after an exception."""
-    world = World({"a": 40}, seconds=lambda _: 0.005, fatal={("a", 20): 0.001})
-    world.lose(40, 3)
-    assert world.supervise(process) == {("a", 20)}
-    assert [job for job, starts in world.starts.items() if starts > 1] == [("a", 20)]
+def test_the_jobs_beside_one_that_kills_keep_all_their_attempts():
+    failures = {("a", offset): 4 for offset in range(301, 400)}
+    world = World({"a": 400}, seconds=lambda _: 0.002, fatal={("a", 300): 0}, failures=failures, lease_ms=4_000)
+    policy = Retry(attempts=5, backoff_ms=500, max_backoff_ms=1_000, then=DeadLetter("dead"))
+    assert world.supervise(partial(process, slots=8, on_failure=policy)) == {("a", 300)}
+
+
+def test_a_job_that_always_fails_has_all_its_attempts_after_any_number_of_lost_deliveries():
+    world = with_suspects(20, 4, jobs=20, failures={("a", 0): 100})
+    assert (world.supervise(process), world.starts["a", 0]) == ({("a", 0)}, 5)
+
+
+@pytest.mark.parametrize("program", [process, partial(batches, timeout_s=None, size=1, at_empty="waits")])
+def test_with_one_delivery_no_job_is_given_up_before_it_was_started(program):
+    world = World({"a": 400}, seconds=lambda _: 0.002, fatal={("a", 300): 0}, max_deliveries=1)
+    assert ("a", 300) in world.supervise(program)
+    assert (world.starts.keys(), max(world.starts.values())) == (world.jobs, 1)
+
+
+def test_a_last_delivery_outlives_a_new_job_that_kills_a_worker_that_polls():
+    world = with_suspects(1, 4, jobs=2, fatal={("a", 1): 0.5})
+    assert world.supervise(pool) == {("a", 1)}
+
+
+def test_so_does_one_that_is_done_just_before_a_task_of_another_queue_kills():
+    world = World({"a": 1, "b": 0}, fatal={("b", 0): 0}, max_deliveries=2)
+    world.lose(1, 1)
+    world.scheduler.after(0.5, partial(world.send, 1, "b"))
+    assert world.supervise(celery) == {("b", 0)}
+
+
+def test_the_last_deliveries_of_two_queues_are_not_leased_together():
+    world = World({"a": 1, "b": 1}, fatal={("a", 0): 0}, max_deliveries=2)
+    for queue in "ab":
+        world.lose(1, 1, queue)
+    assert world.supervise(celery) == {("a", 0)}
 
 
 def test_a_last_delivery_is_not_leased_while_a_suspect_starts():
@@ -262,16 +330,16 @@ def test_a_last_delivery_is_not_leased_while_a_suspect_starts():
     for after_ms in (0, *range(100, 135, 3)):
         world = World({"a": 2}, fatal={("a", 0): after_ms / 1000}, max_deliveries=4, lease_ms=2_000)
         world.lose(2, 2)
-        world.stands["a"].partition.entries[1].deliveries += 1
+        world.stands["a"].partition.entries[1].lost += 1
         assert world.supervise(process) == {("a", 0)}
 
 
-def test_a_job_that_has_failed_until_its_last_delivery_does_not_run_beside_a_suspect():
+def test_a_job_that_has_failed_until_its_last_attempt_outlives_a_suspect():
     for good, bad in (0, 1), (1, 0):
         world = World({"a": 2}, fatal={("a", bad): 0.5})
         world.lose(2, 2)
         entry = world.stands["a"].partition.entries[good]
-        entry.deliveries, entry.is_suspect = 4, False
+        entry.deliveries, entry.lost, entry.is_suspect = 4, 0, False
         assert world.supervise(process) == {("a", bad)}
 
 
@@ -315,54 +383,53 @@ def test_a_suspect_starts_beside_a_stream_of_jobs_that_have_only_one_delivery():
 
 def test_a_suspect_that_runs_for_hours_holds_up_no_ordinary_jobs_for_a_last_delivery():
     world = World({"a": 50}, seconds=lambda job: 3_600 if job == ("a", 0) else 1)
-    world.lose(2, 2)
-    world.stands["a"].partition.entries[1].deliveries = 4
+    world.lose(2, 3)
+    world.stands["a"].partition.entries[1].lost = 4
     worker = Worker(world, process)
     world.run(ALONE_MS / 1000 + 10)
     worker.kill()
     assert world.jobs - world.done == {("a", 0), ("a", 1)}
 
 
+RECOVERS = partial(test_a_scheduled_worker_recovers_within_two_runs, "polls once", 2, 10)
 MUTANTS = {
+    "a lost delivery is an attempt": SourceMutant(
+        test_the_jobs_beside_one_that_kills_keep_all_their_attempts,
+        *(QueuePartition, "_lose", "entry.deliveries - 1", "entry.deliveries"),
+    ),
+    "no worker is trusted": SourceMutant(RECOVERS, Suspects, "on_new_worker", "self._has_survivor", "False"),
+    "a batch of suspects is not filled up": SourceMutant(
+        RECOVERS, Queue, "_serve_suspects", "delivery.jobs and delivery.jobs_left", "False"
+    ),
+    "it does not wait for a read": SourceMutant(RECOVERS, Queue, "_awaits_reads", "not has_others", "False"),
+    "suspects take no turns": SourceMutant(RECOVERS, Suspects, "on_lost", "= loss.number,", "= 0,"),
+    "the search does not narrow": SourceMutant(
+        partial(test_a_job_that_kills_a_worker_of_batches_is_the_only_dead_letter, 1, 20),
+        *(Suspects, "on_lost", "together // PARTS", "together"),
+    ),
+    "a new job is never to blame": SourceMutant(
+        test_a_last_delivery_outlives_a_new_job_that_kills_a_worker_that_polls,
+        *(Suspects, "on_lost", "loss.jobs == 1", "True"),
+    ),
+    "a new job may be to blame twice": SourceMutant(
+        test_a_last_delivery_outlives_a_new_job_that_kills_a_worker_that_polls,
+        *(Suspects, "on_lost", "needs_limit = loss.is_narrowest or", "needs_limit = False or"),
+    ),
     "others start beside a last delivery": SourceMutant(
         test_a_last_delivery_runs_beside_no_task_of_another_queue,
-        *(Separation, "_is_alone", "self._last() is not None or ", ""),
+        *(Separation, "_is_alone", "self._alone is None", "True"),
     ),
-    "suspects start while others are taken": SourceMutant(
-        test_a_last_delivery_is_not_leased_while_a_suspect_starts,
-        *(Separation, "release", "is_taking or now_ms < one.gather_until_ms or not", "False and"),
-    ),
-    "a suspect joins a job that has failed": SourceMutant(
-        test_a_job_that_has_failed_until_its_last_delivery_does_not_run_beside_a_suspect,
-        *(Separation, "_has_room", "lease.is_last and", "False and"),
-    ),
-    "a job that has failed joins a suspect": SourceMutant(
-        test_a_job_that_has_failed_until_its_last_delivery_does_not_run_beside_a_suspect,
-        *(Separation, "_on_ordinary", "source.style is not Style.BY_HAND and", "False and"),
-    ),
-    "other queues do not wait": SourceMutant(
-        partial(test_a_suspect_starts_beside_a_stream_of_jobs_and_beside_long_ones, 4, 0.3, "b"),
-        *(Separation, "ask", " or self._waits_for_others(source, now_ms)", ""),
+    "each queue asks for a last delivery": SourceMutant(
+        test_the_last_deliveries_of_two_queues_are_not_leased_together,
+        *(Separation, "ask", "len(self._cores) > 1 or ", ""),
     ),
     "last deliveries come together early": SourceMutant(
         partial(test_a_job_that_kills_a_worker_of_batches_is_the_only_dead_letter, 5, 20),
-        *(Separation, "_gives_way", "4 * (oldest.until_ms - now_ms)", "1.5 * (oldest.until_ms - now_ms)"),
+        *(Separation, "ask_for_batch", "duration_ms // 4", "duration_ms"),
     ),
-    "the delay of passed jobs does not grow": SourceMutant(
-        test_the_time_for_passing_last_deliveries_does_not_bring_them_together,
-        *(Separation, "_pass", "PASSED_FACTOR * source.passing_ms", "0"),
-    ),
-    "passing uses up the leases": SourceMutant(
-        test_the_time_for_passing_last_deliveries_does_not_bring_them_together,
-        *(Separation, "_pass_suspect", "_renew(source)", "pass"),
-    ),
-    "a poll that got jobs counts as in vain": SourceMutant(
-        test_nor_does_the_time_for_passing_them_again_after_some_ordinary_jobs,
-        *(Separation, "on_answer", "None if jobs else _oldest(source)", "_oldest(source)"),
-    ),
-    "a poll ends with a last delivery on its way": SourceMutant(
-        partial(test_a_poll_that_finds_only_last_deliveries_ends_at_its_timeout_and_has_put_them_back, 3.3),
-        *(QueueReader, "_end_of", "self._separation.is_passing(self._source)", "False"),
+    "jobs with one delivery are taken ahead": SourceMutant(
+        partial(test_with_one_delivery_no_job_is_given_up_before_it_was_started, process),
+        *(WorkerCore, "ahead", "self.takes_ahead", "True"),
     ),
 }
 

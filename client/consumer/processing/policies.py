@@ -106,7 +106,7 @@ class Retry:
     Records of the same key wait meanwhile. Other records, heartbeats and polling go on. There is no second attempt for
     a record that cannot be parsed.
 
-    A queue's job is put back for the wait, and any worker may get it. Each of its deliveries counts as an attempt.
+    A queue's job is put back for the wait, and any worker may get it. A worker that dies costs it no attempt.
     Without `backoff_ms`, a job waits 20 s at first, and at most `max_backoff_ms` or else 10 minutes.
     """
 

@@ -1,16 +1,16 @@
 """One run of `Consumer.process` for a queue: passes jobs to handlers, settles them, and ends gracefully.
 
 A job is a record that is leased to this worker, as in Kafka's share groups. To *settle* it is to report it as done, to
-be delivered again, or given up. The queue gives a job up after a number of deliveries that *count*: all but those
-that are settled as UNTOUCHED.
+be delivered again, or given up. The queue gives a job up after a number of *attempts*. A delivery is none if it is
+settled as UNTOUCHED, or lost with its worker.
 
 `HandlerRun` calls the handlers, and this module owns the timer of their time limits. A run ends with `stop`, with the
 first failure that stops it, or when it is cancelled. Then no more handlers are called, and unstarted jobs go back.
 
 Invariants:
 
-- A delivery counts if its handler has failed or has taken too long, whatever happens to the run. But a worker
-  *keeps* a job that the queue would drop for lack of a dead-letter topic: see `_must_keep`.
+- A delivery is an attempt if its handler has failed or has taken too long, whatever happens to the run. The exceptions
+  are a handler that exits (see `_stop_at`), and a job that a node of 0.21 would drop (see `_would_be_dropped`).
 - A job keeps its lease while its handler runs, unless it is given up or the handler is left behind at the end.
 - No job runs twice at a time in this process.
 
@@ -44,7 +44,6 @@ from penstock.client.consumer.processing.policies import (
     Retry,
     RetryDecision,
     Skip,
-    Stop,
     decide,
     delay_after,
     end_of,
@@ -62,16 +61,14 @@ Decode: TypeAlias = Callable[[Record], Awaitable[Record | None]]
 TURN_MS = 2
 """How long handlers that never wait may keep the event loop. It is short, as each RPC needs several turns."""
 TOO_LONG = "its handler took longer than job_timeout_ms"
-NOT_GIVEN_UP = "not given up, because the queue has no dead-letter topic"
+NOT_GIVEN_UP = "not given up, because a node of 0.21 would drop it"
 STOP_TIMEOUT_MS = 25_000
 """The default of `stop_timeout_ms`. Kubernetes kills a program 30 s after SIGTERM."""
 HUNG_TIMEOUTS = 3
 """A handler that cannot be cancelled counts as hung after this many times `job_timeout_ms`. A slow one has ended by
 then."""
 KEPT_MS = 300_000
-"""The delay of a job that is kept under a policy. Without a policy, it is the usual delay of a retry."""
-MAX_UNCOUNTED_JOBS = 100_000
-"""For so many kept jobs, a worker remembers the deliveries that the queue has not counted."""
+"""The delay of a failed job that a node of 0.21 would drop."""
 LOOK_S = 0.1
 """How often running handlers are checked for their timeout."""
 _job_of_handler: ContextVar[Job] = ContextVar("job_of_handler")
@@ -147,10 +144,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         self._rng = rng
         self._running: dict[Lease, _JobAttempt] = {}
         """The attempts whose handlers have not ended."""
-        self._uncounted: dict[tuple[str, int, int], int] = {}
-        """The failed deliveries of kept jobs that the queue has not counted. Handlers see them in `Job.deliveries`."""
-        self._delayed: dict[Lease, asyncio.TimerHandle] = {}
-        """The kept jobs that wait here, leased, because an old coordinator would deliver them again at once."""
         self._timer: asyncio.TimerHandle | None = None
         self._stop_deadline_ms = NEVER_MS
 
@@ -169,7 +162,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         if self._is_stopping:
             return 0
         free = self._config.concurrency - len(self._running)
-        return self._core.wanted(free, self._config.max_in_flight + len(self._delayed), now_ms)
+        return self._core.wanted(free, self._config.max_in_flight, now_ms)
 
     def on_jobs(self) -> None:
         """See JobHandlers."""
@@ -215,8 +208,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         reader.plan()
         if self._timer is None:
             self._timer = task.get_loop().call_later(LOOK_S, self._check_timeouts)
-        if uncounted := self._uncounted.get(job.lease.place):
-            job.deliveries = max(job.deliveries, min(job.deliveries + uncounted, reader.max_deliveries))
         attempt = self._running[job.lease] = _JobAttempt(job, task)
         return attempt
 
@@ -255,7 +246,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         lease = attempt.record.lease
         del self._running[lease]
         self.counters.processed += 1
-        self._uncounted.pop(lease.place, None)
         self._reader.settle(lease, DONE, self._reader.now_ms())
 
     # -- failures
@@ -266,54 +256,36 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         self._reader.take_by_hand()  # the policy does not apply to a job that the handler has settled
         # While the worker goes on, a handler that cancels its own task has failed.
         has_failed = attempt.cause is None or (attempt.cause is Cause.TASK_CANCELLED and not self._is_stopping)
-        try:
-            if (has_failed or attempt.lateness) and attempt.cause is not Cause.ABANDONED and self._needs_settings(job):
-                await self._reader.ask_settings()
-        finally:
-            if (exiting := _exit_caused_by(job)) is not None:
-                self._on_failure(job, exiting)
-            elif has_failed:
-                self._on_failure(job, error)
-            else:
-                self._put_back(attempt)
-
-    def _needs_settings(self, job: Job) -> bool:
-        """Return whether to ask for the queue's settings before this failed job is settled."""
-        reader = self._reader
-        if job.lease.is_settled:
-            return False
-        if reader.has_dead_letter_topic:  # it may have been removed since the Take, and only it saves the job
-            return job.lease.is_last and self._never_drops
-        return reader.is_ordered is None and job.key is not None and self._must_keep(job)
+        if (exiting := _exit_caused_by(job)) is not None:
+            self._on_failure(job, exiting)
+        elif has_failed:
+            self._on_failure(job, error)
+        else:
+            self._put_back(attempt)
 
     def _put_back(self, attempt: _JobAttempt, least_delay_ms: int = 0) -> None:
-        """Put back a job whose handler was cut short. The delivery counts only if the handler is to blame."""
+        """Put back a job whose handler was cut short. It is an attempt only if the handler is to blame."""
         job, now_ms = attempt.record, self._reader.now_ms()
         if not attempt.lateness:
             self._reader.settle(job.lease, UNTOUCHED, now_ms, least_delay_ms)
-        elif self._must_keep(job):
-            is_held = not (job.lease.is_settled or job.lease.is_lost)
-            outcome = self._keep(job)
-            if is_held and self._blocked_key(job):
-                _LOG.warning("%s is %s", job.lease, outcome)
+        elif self._would_be_dropped(job.lease):
+            self._reader.settle(job.lease, UNTOUCHED, now_ms, KEPT_MS)
         else:
-            delay_ms = max(least_delay_ms, delay_after(self._policy, job.deliveries, self._rng.random()))
+            delay_ms = max(least_delay_ms, delay_after(self._policy, job.lease.attempts, self._rng.random()))
             if job.lease.is_last and not (job.lease.is_settled or job.lease.is_lost):
-                _LOG.error("%s is given up after its last delivery: %s", job.lease, TOO_LONG)
+                _LOG.error("%s is given up after its last attempt: %s", job.lease, TOO_LONG)
             self._reader.settle(job.lease, AGAIN, now_ms, delay_ms, TOO_LONG)
 
     def _on_failure(self, job: Job, error: BaseException) -> None:
         """Carry out the policy. A handler that has settled its job can only stop the run."""
         self.counters.failed += 1
         lease, now_ms, settle = job.lease, self._reader.now_ms(), self._reader.settle
-        failure, chance = failure_of(job, job.deliveries, error), self._rng.random()
+        failure, chance = failure_of(job, job.lease.attempts, error), self._rng.random()
         action = decide(self._policy, failure, chance)
         if self._config.on_failure is None and failure.stage == "parse":  # a newer worker may understand it
-            action = RetryDecision(delay_after(self._policy, job.deliveries, chance))
-        # A cancellation is no fault of the job. But a retry that the queue would drop must not go past `on_skip`.
-        would_be_dropped = lease.is_last and not self._reader.has_dead_letter_topic
-        if isinstance(action, Skip) and isinstance(error, asyncio.CancelledError) and not would_be_dropped:
-            action = RetryDecision(delay_after(for_queue(None), job.deliveries, chance))
+            action = RetryDecision(delay_after(self._policy, job.lease.attempts, chance))
+        if isinstance(action, Skip) and isinstance(error, asyncio.CancelledError):  # that is no fault of the job
+            action = RetryDecision(delay_after(for_queue(None), job.lease.attempts, chance))
         if not isinstance(action, RetryDecision | Skip | DeadLetter):
             self._stop_at(job, failure)
         elif lease.is_settled or lease.is_lost:
@@ -330,85 +302,54 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             _log_failure(failure, f"given up, for the dead-letter topic {action.topic!r}", is_given_up=True)
 
     def _retry(self, job: Job, failure: Failure, delay_ms: int) -> None:
-        lease, given = job.lease, self._config.on_failure
-        if is_kept := self._must_keep(job):
-            self.counters.retried += 1
-            outcome = self._keep(job)
-        else:
-            self.counters.dead_lettered += lease.is_last
-            self.counters.retried += not lease.is_last
-            self._reader.settle(lease, AGAIN, self._reader.now_ms(), delay_ms, reason_of(failure))
-            outcome = _describe_outcome(lease, delay_ms)
+        given = self._config.on_failure
+        outcome, is_given_up = self._settle_failed(job.lease, delay_ms, reason_of(failure))
+        self.counters.dead_lettered += is_given_up
+        self.counters.retried += not is_given_up
         has_default_waits = self._policy is not given
         former = Former.RAISES if given is None else Former.SHORT_WAITS if has_default_waits else None
-        _log_failure(failure, outcome, former, is_given_up=lease.is_last and not is_kept)
+        _log_failure(failure, outcome, former, is_given_up=is_given_up)
 
     def _stop_at(self, job: Job, failure: Failure) -> None:
-        """End the run. The job is not lost for that, whatever the policy."""
+        """End the run. The job is not lost for that, whatever the policy.
+
+        A handler may exit for the fault of another job, as when a pool of processes breaks. So its job becomes a
+        suspect, and is given up only when it has run alone.
+        """
         lease, now_ms, reason = job.lease, self._reader.now_ms(), reason_of(failure)
         must_log = self._error is not None or not lease.is_settled  # else the error of process() reports it
-        is_given_up = False
+        outcome, is_given_up, is_held = "put back", False, not (lease.is_settled or lease.is_lost)
         if Former.UNCOUNTED.applies:
             self._reader.settle(lease, UNTOUCHED, now_ms)
-            outcome = "put back"
-        elif self._must_keep(job, is_stopping=True):
-            self.stop()
-            outcome = self._keep(job)
+        elif not isinstance(failure.error, SystemExit) or lease.is_only or self._would_be_dropped(lease):
+            outcome, is_given_up = self._settle_failed(lease, 0, reason)
+        elif lease.is_at_limit and self._reader.separation.runs_alone(lease):
+            self._reader.settle(lease, GIVE_UP, now_ms, 0, reason)
+            outcome, is_given_up = "given up after its last delivery", True
         else:
-            if isinstance(failure.error, SystemExit) and not lease.is_last:
-                # With this reason, the queue suspects the job of ending workers, and keeps it apart from others.
-                reason = limits.UNSETTLED_REASON
-            is_given_up = lease.is_last and not (lease.is_settled or lease.is_lost)
-            self._reader.settle(lease, AGAIN, now_ms, 0, reason)
-            outcome = _describe_outcome(lease, 0)
+            self._reader.settle(lease, AGAIN, now_ms, 0, limits.UNSETTLED_REASON)
         if must_log:
-            _log_failure(failure, outcome, Former.UNCOUNTED, is_given_up=is_given_up)
+            _log_failure(failure, outcome, Former.UNCOUNTED, is_given_up=is_given_up and is_held)
         self._fail(stopped_at(failure, ""))
 
-    # -- keeping jobs
+    def _settle_failed(self, lease: Lease, delay_ms: int, reason: str) -> tuple[str, bool]:
+        """Put a failed job back. Return the outcome for the log, and whether the queue gives the job up."""
+        now_ms = self._reader.now_ms()
+        if self._would_be_dropped(lease):
+            self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
+            return f"put back for {KEPT_MS / 1000:g} s, and {NOT_GIVEN_UP}", False
+        self._reader.settle(lease, AGAIN, now_ms, delay_ms, reason)
+        if lease.is_last:
+            return "given up after its last attempt", True
+        return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back", False
 
-    @property
-    def _never_drops(self) -> bool:
-        """Whether the program has not chosen to lose jobs: it has no policy, or one that ends with Stop()."""
-        return isinstance(end_of(self._policy), Stop)
-
-    def _must_keep(self, job: Job, *, is_stopping: bool = False) -> bool:
-        """Return whether a failed delivery must not count, because the queue would drop the job in the end.
+    def _would_be_dropped(self, lease: Lease) -> bool:
+        """Return whether a failure must not count, because a node of 0.21 would drop the job in the end.
 
         Without a policy, the last delivery is not used at all, since a lease that runs out in it loses the job.
         """
-        reader = self._reader
-        if reader.has_dead_letter_topic or not (is_stopping or self._never_drops):
-            return False
-        is_nearly_last = job.deliveries + 1 >= reader.max_deliveries or reader.is_coordinator_old
-        return job.lease.is_last or (is_nearly_last and self._config.on_failure is None)
-
-    def _keep(self, job: Job) -> str:
-        """Put a failed job back untouched, with a delay. Return the outcome for the log."""
-        lease, delay_ms = job.lease, KEPT_MS
-        if self._config.on_failure is None:
-            delay_ms = delay_after(self._policy, job.deliveries, self._rng.random())
-            if len(self._uncounted) >= MAX_UNCOUNTED_JOBS:
-                self._uncounted.clear()
-            self._uncounted[lease.place] = self._uncounted.get(lease.place, 0) + 1
-        if self._reader.is_coordinator_old and not self._is_stopping:
-            lease.extend_until_ms = NEVER_MS
-            self._delayed[lease] = asyncio.get_running_loop().call_later(delay_ms / 1000, self._end_delay, lease)
-        else:
-            self._reader.settle(lease, UNTOUCHED, self._reader.now_ms(), delay_ms)
-        return f"put back for {delay_ms / 1000:g} s, and {NOT_GIVEN_UP}{self._blocked_key(job)}"
-
-    def _blocked_key(self, job: Job) -> str:
-        """Return what the log says about the jobs that wait for this kept one, if there can be any."""
-        if job.key is None or self._reader.is_ordered is False:
-            return ""
-        condition = "" if self._reader.is_ordered else "if the queue is ordered, "
-        policy = f"Retry(attempts={self._reader.max_deliveries}, then=Skip())"
-        return f" ({condition}it blocks the later jobs of its key: on_failure={policy} would give it up)"
-
-    def _end_delay(self, lease: Lease) -> None:
-        self._delayed.pop(lease).cancel()
-        self._reader.settle(lease, UNTOUCHED, self._reader.now_ms())
+        spare = self._config.on_failure is None
+        return not self._reader.has_dead_letter_topic and 0 < self._reader.max_deliveries <= lease.attempts + spare
 
     # -- time limits
 
@@ -428,7 +369,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
 
     def _on_overdue(self, lease: Lease, attempt: _JobAttempt) -> None:
         attempt.lateness, limit_s = _Lateness.OVERDUE, self._timeout_ms(lease) / 1000
-        is_kept = self._never_drops and not self._reader.has_dead_letter_topic
+        is_kept = not self._reader.has_dead_letter_topic
         if attempt.thread is None and self._config.cancel_lost:
             self._count_lost(attempt)
             attempt.interrupt(Cause.TIMEOUT)
@@ -450,12 +391,12 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         """
         attempt.lateness, job = _Lateness.HUNG, attempt.record
         text = f"{TOO_LONG}, and had not ended after {HUNG_TIMEOUTS * self._timeout_ms(lease) / 1000:g} s"
-        failure = Failure(job, TimeoutError(text), job.deliveries, "handle")
+        failure = Failure(job, TimeoutError(text), job.lease.attempts, "handle")
         if lease.is_settled or lease.is_lost:
             outcome = "after it was settled or lost"
-        elif self._never_drops and not self._reader.has_dead_letter_topic:
+        elif not self._reader.has_dead_letter_topic:
             lease.extend_until_ms = NEVER_MS
-            outcome = f"still leased, and {NOT_GIVEN_UP}{self._blocked_key(job)}"
+            outcome = f"still leased, and {NOT_GIVEN_UP}"
         else:
             self.counters.dead_lettered += 1
             self._reader.settle(lease, GIVE_UP, self._reader.now_ms(), 0, text)
@@ -470,8 +411,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _take_no_more(self) -> int:
         now_ms, limit_ms = self._reader.now_ms(), self._config.stop_timeout_ms
         self._reader.return_unstarted()
-        for lease in list(self._delayed):
-            self._end_delay(lease)
         self._reader.plan()
         limit_ms = STOP_TIMEOUT_MS if limit_ms is None else limit_ms
         self._stop_deadline_ms = now_ms + limit_ms
@@ -520,12 +459,6 @@ def _exit_caused_by(job: Job) -> SystemExit | None:
         if isinstance(step := frame.f_locals.get("self"), asyncio.Handle):
             return error if step._context.get(_job_of_handler) is job else None  # type: ignore[attr-defined]  # noqa: SLF001 - public from Python 3.12 on
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
-
-
-def _describe_outcome(lease: Lease, delay_ms: int) -> str:
-    if lease.is_last:
-        return "given up after its last delivery"
-    return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back"
 
 
 def _log_failure(failure: Failure, outcome: str, former: Former | None = None, *, is_given_up: bool = False) -> None:

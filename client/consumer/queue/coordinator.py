@@ -35,8 +35,6 @@ FIND_INTERVAL_MS = 10_000
 """How long a failed node is avoided, and how often the coordinator is looked up. A former coordinator forwards calls
 silently, so no error shows that it has moved."""
 FIND_ATTEMPT_MS = 3_000
-SETTINGS_MS = 1_000
-"""How long a worker that holds jobs waits for its queue's settings."""
 ATTEND_MS = 2_000
 """How often a worker that takes no jobs makes itself known. The queue forgets it after 10 s."""
 SAY_AFTER_MS = 10_000
@@ -171,12 +169,6 @@ class QueueCoordinatorClient:
     async def settle(self, request: pb.SettleRequest, timeout_ms: int) -> pb.SettleResponse:
         """Make one attempt."""
         return await self._call(_SETTLE, request, pb.SettleResponse, timeout_ms)
-
-    async def settings(self) -> pb.QueueSettings:
-        """Ask for the queue's settings, only briefly."""
-        request, policy = pb.DescribeQueueRequest(queue=self._config.queue), CallRetryPolicy(SETTINGS_MS)
-        described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
-        return described.summary.settings
 
     async def _call(self, rpc: Callable[[Any], Any], request: object, returns: type[T], timeout_ms: int) -> T:
         address = self._choose(self._session.clock.monotonic_ms())

@@ -93,6 +93,8 @@ class WorkerCore:
         """After this time, settlements are sent without waiting for a Take."""
         self.last_number = 0
         self.prefetch_bytes = prefetch_bytes
+        self.takes_ahead = True
+        """False if a job has only one delivery, which a kill would cost it even if it is not started."""
         self._taken: deque[_TakenJobs] = deque()
         self.started: dict[bytes, Lease] = {}
         """The leases of started jobs that are not settled and may still be held, by receipt, oldest first."""
@@ -112,7 +114,7 @@ class WorkerCore:
 
     def ahead(self, now_ms: int) -> int:
         """Return how many jobs to hold besides those that can be started at once."""
-        return self._pace.ahead(now_ms)
+        return self._pace.ahead(now_ms) if self.takes_ahead else 0
 
     def wanted(self, free: int, most_held: int, now_ms: int) -> int:
         """Return how many jobs to take now for `free` idle handlers. The call carries the unsent settlements."""
@@ -195,7 +197,7 @@ class WorkerCore:
             self._return_first(now_ms)
 
     def return_started(self, now_ms: int, reason: str) -> None:
-        """Put back the started jobs that are not settled. Their deliveries count, as they may be why the work ends."""
+        """Put back the started jobs that are not settled. They become suspects, as they may be why the work ends."""
         for lease in list(self.started.values()):
             self.settle(lease, AGAIN, now_ms, 0, reason)
 

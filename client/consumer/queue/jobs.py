@@ -14,13 +14,16 @@ class Lease:
     """One delivery of a job, as the worker knows it. Times are monotonic, by the worker's own clock."""
 
     __slots__ = (
+        "attempts",
         "began_ms",
         "duration_ms",
         "extend_until_ms",
+        "is_at_limit",
         "is_declined",
         "is_extending",
         "is_last",
         "is_lost",
+        "is_only",
         "is_over",
         "is_settled",
         "owner",
@@ -44,9 +47,14 @@ class Lease:
         """Nobody else has the job before this time."""
         self.began_ms = 0
         """When the worker has started the job."""
+        self.attempts = 1
+        """The job's deliveries, without those that were lost: whose lease ran out, or whose worker closed."""
         self.is_last = False
-        """The queue gives the job up if this delivery fails. Older nodes report this only for suspects: jobs that
-        may have crashed a worker."""
+        """This is the last attempt: the queue gives the job up if it is put back as failed."""
+        self.is_at_limit = False
+        """The job has had `max_deliveries` or more, so the queue may give it up if this one is lost."""
+        self.is_only = False
+        """`max_deliveries` is 1, so no other worker gets the job, even if this delivery is lost."""
         self.extend_until_ms: int | None = None
         """The lease is extended in the background until this time. If it is None, only the application extends it."""
         self.is_extending = False
@@ -87,7 +95,7 @@ def jobs_of(queue: str, response: pb.TakeResponse, sent_ms: int, owner: str) -> 
     """Return the jobs in the response to a Take that was sent at `sent_ms`."""
     duration_ms = response.lease.ToMilliseconds()
     until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
-    jobs, max_deliveries = list[Job](), response.max_deliveries
+    jobs, most = list[Job](), response.max_deliveries
     for message in response.jobs:
         has_field, location, time_ms = message.HasField, (message.topic, message.partition, message.offset), NO_TIME_MS
         if has_field("time"):
@@ -96,8 +104,11 @@ def jobs_of(queue: str, response: pb.TakeResponse, sent_ms: int, owner: str) -> 
         key, value = message.key if has_field("key") else None, message.value if has_field("value") else None
         headers = tuple([(one.key, one.value if one.HasField("value") else None) for one in message.headers])
         job: Job = tuple.__new__(Job, (*location, time_ms, key, value, headers, NO_LEADER_EPOCH))
-        job.deliveries = message.deliveries
-        job.lease = Lease(queue, message.receipt, location, owner, duration_ms, until_ms)
-        job.lease.is_last = 0 < max_deliveries <= job.deliveries or (response.suspect and not max_deliveries)
+        deliveries = job.deliveries = message.deliveries
+        lease = job.lease = Lease(queue, message.receipt, location, owner, duration_ms, until_ms)
+        if deliveries > 1 or most == 1:
+            lease.attempts = deliveries - message.lost_deliveries
+            lease.is_last, lease.is_at_limit = 0 < most <= lease.attempts, 0 < most <= deliveries
+            lease.is_only = most == 1
         jobs.append(job)
     return jobs

@@ -101,7 +101,7 @@ class QueueNeeds(NamedTuple):
         settings = pb.QueueSettings(dead_letter_topic=self.dead_letter_topic, ordered=self.ordered or None)
         if self.start == "latest":
             settings.start = STARTS[self.start]
-        if self.deliveries > limits.DEFAULT_MAX_DELIVERIES:  # never fewer: workers that die use up deliveries too
+        if self.deliveries > limits.DEFAULT_MAX_DELIVERIES:  # never fewer: a low limit makes suspects run alone
             settings.max_deliveries = self.deliveries
         return settings if settings.ListFields() else None
 
@@ -126,7 +126,7 @@ def check_fits(config: QueueConfig, needs: QueueNeeds, queue: pb.QueueSummary) -
         what = (
             f"the dead-letter topic {actual.dead_letter_topic!r}"
             if actual.dead_letter_topic
-            else "no dead-letter topic"
+            else "no named dead-letter topic"
         )
         change = f"{alter} --dead-letter-topic {shlex.quote(needs.dead_letter_topic or '')}"
         problems.append(f"it has {what}, and the policy names {needs.dead_letter_topic!r} (`{change}`)")

@@ -1,11 +1,11 @@
 """The IO around a queue's worker: takes jobs while the application asks for them, and sends settlements.
 
 A job is a record that the queue leases to this worker, and a settlement is the worker's result for it. The call Take
-fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions, and `Separation` those about *suspects*,
-the jobs that may kill their worker. To *flush* is to send all settlements at once, and wait for their answers.
+fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions, and `Separation` makes room for jobs
+that must run alone. To *flush* is to send all settlements at once, and wait for their answers.
 
 Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
-timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
+timeout, because the jobs in a response that nobody reads would wait for their leases. For that reason each Take
 waits only briefly. Cancelling a poll loses nothing: a job is given out, or goes back untouched.
 
 A *watch* is a Take with `TakeRequest.watch`: it leases nothing, and is answered when there may be jobs. So it may wait
@@ -38,7 +38,7 @@ from penstock.client.consumer.queue.core import (
 )
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
-from penstock.client.consumer.queue.suspects import Ask, Separation, Source, Style
+from penstock.client.consumer.queue.suspects import Separation
 from penstock.client.consumer.queue.wording import Wording
 from penstock.client.errors import (
     LeaseLostError,
@@ -70,17 +70,10 @@ MAX_TIMEOUT_MS = 20_000
 """While calls fail, their timeouts grow up to this: the cluster may only be slow."""
 ANSWER_MS = 1_000
 """After its timeout, a poll waits this long for the answer to its Take. So even the shortest poll gets jobs."""
-OWED_MS = 10_000
-"""While jobs are ready that it may not have yet, a poll ends at most this long after its timeout, or after the last
-suspect that it has passed."""
-OWED_STEP_MS = 100
-"""Such a poll is prolonged by this much at a time."""
 RETRY_MS = 25
-"""How often the reader asks again while suspects keep it from taking or starting jobs."""
+"""How often the reader asks again while a job that must run alone keeps it from taking others."""
 TIMER_MS = 1_000
 """The longest timer that is set, because an event loop's timers stand still while the machine sleeps."""
-OLD_SETTINGS_MS = 10_000
-"""How often a worker asks for its queue's settings if the coordinator is too old to send them with the jobs."""
 MAX_NAMED_JOBS = 10_000
 """How many lost jobs are remembered for the error of the next commit."""
 _LOG = logging.getLogger("penstock.client")
@@ -105,15 +98,12 @@ class JobHandlers(Protocol):
 class _Poll:
     """A poll that waits for jobs."""
 
-    __slots__ = ("has_seen_end", "is_answered", "jobs", "latest_ms", "until_ms")
+    __slots__ = ("is_answered", "jobs", "until_ms")
 
     def __init__(self, jobs: int | None, now_ms: int, timeout_ms: int) -> None:
         self.jobs = jobs
         """How many jobs the poll wants. None means one, plus as many as the worker's pace suggests."""
         self.until_ms = now_ms + timeout_ms
-        self.latest_ms = self.until_ms + OWED_MS
-        self.has_seen_end = False
-        """A Take has found no job since the poll began, not even a suspect."""
         self.is_answered = False
         """A Take has ended since the poll began."""
 
@@ -126,20 +116,15 @@ class QueueReader:
     ) -> None:
         self.config = config
         self.core = WorkerCore(consumer.prefetch_bytes)
-        self._poll_style = Style.BY_HAND if config.auto_extend_ms is None else Style.EXTENDED
-        self._source = Source(self.core, self._poll_style)
-        self._separation = Separation()
-        self._separation.join(self._source)
+        self.separation = Separation()
+        self.separation.join(self.core)
+        self._polls_batches = True
+        """The program may do the jobs of several polls together."""
         self.now_ms = session.clock.monotonic_ms
         self.wording = Wording()
         self.has_dead_letter_topic = False
-        """Whether the queue has a dead-letter topic, according to the last Take."""
+        """According to the last Take. It is False only while a node of 0.21 may drop the jobs that are given up."""
         self.max_deliveries = 1
-        self.is_ordered = config.ordered
-        """Whether the queue is ordered, or None until `ask_settings` has found out."""
-        self.is_coordinator_old = False
-        """It is older than 0.15: it sends neither of these settings, and ignores the delay of an untouched job."""
-        self._ask_settings_ms = 0
         self._by_hand: deque[tuple[list[Lease], Action, int, str]] = deque()
         """The application's settlements that wait for the event loop. Any thread appends, and they come first."""
         self._session = session
@@ -197,9 +182,6 @@ class QueueReader:
 
     async def finish(self) -> None:
         """First half of closing: put back all jobs, and send the settlements."""
-        if self._separation.has_kept_back(self._source):
-            text = "queue %r may have more jobs in their last delivery. They come one at a time: poll again after each"
-            _LOG.warning(text, self.config.queue)
         self.take_by_hand()
         self._is_closed = True
         self._wake_waiters()
@@ -215,7 +197,7 @@ class QueueReader:
     async def close(self) -> None:
         """End the tasks and the timer."""
         self._is_closed, self._resume_ms = True, NEVER_MS
-        self._separation.leave(self._source)
+        self.separation.leave(self.core)
         tasks = self._preparing, self._taking, self._settling, self._watch_task
         await end_tasks([task for task in tasks if task is not None])
         await self._coordinator.close()
@@ -231,23 +213,22 @@ class QueueReader:
 
     def return_unstarted(self) -> None:
         """Put back all jobs that are not started."""
-        self._separation.return_gathered(self._source, self.now_ms())
         self.core.return_unstarted(self.now_ms())
 
     # -- a worker of several queues
 
     def share(self, separation: Separation) -> None:
-        """Keep suspects apart from the jobs of all readers with this `separation`, which must share an event loop.
+        """Let suspects run alone among the jobs of all readers with this `separation`, which must share an event loop.
 
         The program must run each polled job without waiting for more. Any thread may call it, before the first poll.
         """
-        self._separation, self._poll_style, self._source.style = separation, Style.HANDLERS, Style.HANDLERS
-        call_on(self._session.loop, partial(separation.join, self._source))
+        self.separation, self._polls_batches = separation, False
+        call_on(self._session.loop, partial(separation.join, self.core))
 
     @property
     def awaits_room(self) -> bool:
         """Whether the queue's next job waits for the worker's other jobs to end. Any thread may ask."""
-        return self._separation.turn is self._source
+        return self.separation.turn is self.core
 
     async def poll_idly(self, max_jobs: int, timeout_s: float) -> list[Record[Any, Any]] | None:
         """Like `poll`, but once a poll has waited TAKE_WAIT_MS in vain, the next sends a watch and returns no jobs.
@@ -283,7 +264,7 @@ class QueueReader:
     def _should_only_watch(self) -> bool:
         """Return whether a watch can replace the next Take: nothing has failed, and the reader has no work."""
         is_failing = self._error is not None or self._coordinator.failing_since_ms is not None
-        is_active = self._taking is not None or self.core.held or self._separation.is_alert
+        is_active = self._taking is not None or self.core.held or self.awaits_room
         return self._is_watch_supported and self.is_fit and not (is_failing or is_active)
 
     async def _send_watch(self) -> None:
@@ -325,7 +306,6 @@ class QueueReader:
     def drive(self, handlers: JobHandlers | None, needs: QueueNeeds | None = None) -> None:
         """Take jobs for these handlers, if the queue has what they need. None removes the handlers."""
         self._handlers, self._error, self._lost = handlers, None, None
-        self._source.style = self._poll_style if handlers is None else Style.HANDLERS
         self._needs = needs or self.config.needs
         if self._needs != self._fitted:  # no handler gets a job of a queue that is not checked
             self.return_unstarted()
@@ -384,9 +364,7 @@ class QueueReader:
             if jobs:
                 return jobs
             now_ms = self.now_ms()
-            if self._separation.is_alert:
-                self._fit_to_suspects(poll, now_ms)
-            if now_ms >= (end_ms := self._end_of(poll)):
+            if now_ms >= (end_ms := poll.until_ms + (0 if poll.is_answered else ANSWER_MS)):
                 return []
             self._polls[poll] = None
             try:
@@ -394,21 +372,6 @@ class QueueReader:
                 await self._wait_for_change(poll.until_ms if now_ms < poll.until_ms else end_ms)
             finally:
                 del self._polls[poll]
-
-    def _end_of(self, poll: _Poll) -> int:
-        """Return when a poll without jobs ends, as things stand."""
-        end_ms = poll.until_ms + (0 if poll.is_answered else ANSWER_MS)
-        return max(end_ms, poll.latest_ms) if self._separation.is_passing(self._source) else end_ms
-
-    def _fit_to_suspects(self, poll: _Poll, now_ms: int) -> None:
-        """Prolong a poll whose jobs are held back only briefly, and let one that can get none end at its timeout."""
-        separation, source = self._separation, self._source
-        if source.passing_ms and not poll.has_seen_end:
-            poll.latest_ms = max(poll.latest_ms, source.passed_ms + OWED_MS)
-        if now_ms < poll.latest_ms and separation.owes_jobs(source, now_ms, has_seen_end=poll.has_seen_end):
-            poll.until_ms, poll.is_answered = max(poll.until_ms, now_ms + OWED_STEP_MS), False
-        elif self._taking is None and separation.keeps_out(source, now_ms):
-            poll.is_answered = True  # there is no Take to wait for
 
     def _fetch_schema(self, schema_id: int) -> None:
         if self._decoding is not None:
@@ -552,10 +515,6 @@ class QueueReader:
         core, now_ms = self.core, self.now_ms()
         if now_ms >= core.due_ms:
             self._on_over(core.look(now_ms))
-        if self._source.gathered and self._separation.release(self._source, now_ms):
-            self._on_jobs()
-        if self._source.gathered:
-            self._set_timer(now_ms + RETRY_MS, now_ms)
         if now_ms >= self._resume_ms:
             self._begin_take(now_ms)
             is_urgent = self._flushes > 0 or self._take_waits or now_ms >= core.send_ms
@@ -583,13 +542,26 @@ class QueueReader:
         if not self.is_fit and (count or (self._handlers is not None and self.core.unstarted)):
             self._preparing = self._spawn(self._prepare(self._needs), ())
         elif count:
-            ask = self._source.ask = self._separation.ask(self._source, count, now_ms)
+            is_batch, separation = self._polls_batches and self._handlers is None, self.separation
+            ask = (
+                separation.ask_for_batch(self.core, now_ms, wait_ms) if is_batch else separation.ask(self.core, now_ms)
+            )
             if ask is None:
                 self._set_timer(now_ms + RETRY_MS, now_ms)
+                self._answer_polls()
                 return
             sent = self.core.to_send(with_extensions=False)
-            self._take_waits, wait_ms = not sent, min(wait_ms, ask.most_wait_ms)
-            self._taking = self._spawn(self._take(ask, wait_ms, sent), sent)
+            self._take_waits, request = not sent, self._request(min(wait_ms, ask.most_wait_ms))
+            request.max_jobs, request.batch = count, is_batch
+            request.busy, request.needs_more = ask.is_busy, ask.needs_more
+            self._taking = self._spawn(self._take(request, sent), sent)
+
+    def _answer_polls(self) -> None:
+        """Let the polls end at their timeouts."""
+        for poll in self._polls:
+            if not poll.is_answered:
+                poll.is_answered = True
+                self._wake_waiters()
 
     def _wanted(self, now_ms: int) -> tuple[int, int]:
         """Return how many jobs to take, and how long to wait for them."""
@@ -604,11 +576,6 @@ class QueueReader:
         wait_ms = max(poll.until_ms for poll in polls) - now_ms
         return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
 
-    def _on_jobs(self) -> None:
-        self._wake_waiters()
-        if self._handlers is not None:
-            self._handlers.on_jobs()
-
     def _spawn(self, call: Any, sent: Sequence[Settlement]) -> "asyncio.Task[None]":
         task: asyncio.Task[None] = spawn(call)
         task.add_done_callback(partial(self._on_call_ended, sent))
@@ -621,7 +588,7 @@ class QueueReader:
         elif task is self._preparing:
             self._preparing = None
         else:
-            self._taking, self._take_waits, self._source.ask = None, False, None
+            self._taking, self._take_waits = None, False
         self._wake_waiters()
         if task.cancelled():  # asyncio.run cancels all tasks at its end: start another only on demand
             self.core.on_failure(sent)
@@ -662,56 +629,24 @@ class QueueReader:
             request.lease.FromMilliseconds(int(config.lease_ms))
         return request
 
-    async def _take(self, ask: Ask, wait_ms: int, sent: Sequence[Settlement]) -> None:
-        request, owner = self._request(wait_ms), self._owner
-        request.max_jobs, request.busy = ask.jobs, ask.is_busy
+    async def _take(self, request: pb.TakeRequest, sent: Sequence[Settlement]) -> None:
         _fill(request.settlements, sent)
-        sent_ms = self.now_ms()
-        response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + (0 if sent else wait_ms))
+        owner, sent_ms, wait_ms = self._owner, self.now_ms(), 0 if sent else request.wait.ToMilliseconds()
+        response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + wait_ms)
         self._on_results(sent, response.results, sent_ms)
-        self._is_watch_supported = response.can_watch
-        await self._note_settings(response)
-        if response.suspect and response.jobs and self._source.style is Style.BY_HAND:
-            self._source.may_pass = await self._may_pass(response.jobs[0], response.max_deliveries)
+        self._is_watch_supported, self._lease_ms = response.can_watch, response.lease.ToMilliseconds()
+        self.max_deliveries, self.has_dead_letter_topic = response.max_deliveries, response.has_dead_letter_topic
+        self.core.takes_ahead = response.max_deliveries != 1
         if owner == self._owner:  # else the cluster was replaced during the call
-            jobs, size = jobs_of(self.config.queue, response, sent_ms, owner), response.ByteSize()
-            self._separation.on_answer(self._source, jobs, size, self.now_ms(), is_suspect=response.suspect)
+            jobs = jobs_of(self.config.queue, response, sent_ms, owner)
+            # A coordinator of 0.21 says `suspect` to a batch too, and gives up each last delivery that is lost.
+            is_suspect = response.suspect and not (request.batch and jobs and not jobs[0].lease.is_at_limit)
+            self.separation.on_answer(self.core, jobs, response.ByteSize(), self.now_ms(), is_suspect=is_suspect)
             self._queue_id = self._queue_id or response.queue_id
-        if not sent:  # a Take with settlements does not wait for jobs, so it may have missed some
-            for poll in self._polls:
-                poll.is_answered = True
-                poll.has_seen_end |= not (response.suspect or response.jobs)
+        if not (sent or response.suspect):  # a Take with settlements does not wait for jobs, so it may have missed some
+            self._answer_polls()
         if self._handlers is not None:
             self._handlers.on_jobs()
-
-    async def _note_settings(self, response: pb.TakeResponse) -> None:
-        """Note the queue's settings. For process(), ask an old coordinator, and add its limit to the response."""
-        self._lease_ms, self.is_coordinator_old = response.lease.ToMilliseconds(), not response.max_deliveries
-        if not self.is_coordinator_old:
-            self.max_deliveries, self.has_dead_letter_topic = response.max_deliveries, response.has_dead_letter_topic
-        elif response.jobs and self._handlers is not None:
-            if self.now_ms() >= self._ask_settings_ms:
-                await self.ask_settings()
-            response.max_deliveries = self.max_deliveries
-
-    async def _may_pass(self, suspect: pb.Job, max_deliveries: int) -> bool:
-        """See Source.may_pass."""
-        if self.is_coordinator_old:
-            return False
-        may_hold_key = suspect.HasField("key") and suspect.deliveries >= max_deliveries
-        if may_hold_key and self.is_ordered is None:
-            await self.ask_settings()
-        return not (may_hold_key and self.is_ordered)
-
-    async def ask_settings(self) -> None:
-        """Renew the queue's settings. Without an answer it counts as having no dead-letter topic: that loses no job."""
-        try:
-            settings = await self._coordinator.settings()
-        except PenstockError:
-            self.has_dead_letter_topic = False
-        else:
-            self.max_deliveries, self.has_dead_letter_topic = settings.max_deliveries, bool(settings.dead_letter_topic)
-            self.is_ordered, self._ask_settings_ms = settings.ordered, self.now_ms() + OLD_SETTINGS_MS
 
     async def _settle(self, sent: Sequence[Settlement]) -> None:
         request = pb.SettleRequest(queue=self.config.queue)
@@ -731,9 +666,9 @@ class QueueReader:
 
     def _on_over(self, leases: Sequence[Lease]) -> None:
         by_hand = [lease for lease in leases if self._is_by_hand(lease)]
-        if again := [lease for lease in by_hand if not lease.is_last]:
+        if again := [lease for lease in by_hand if not lease.is_at_limit]:
             self._log(logging.WARNING, self.wording.over, again)
-        if last := [lease for lease in by_hand if lease.is_last]:
+        if last := [lease for lease in by_hand if lease.is_at_limit]:
             self._log(logging.ERROR, self.wording.last_over, last)
         if self._handlers is not None:
             for lease in leases:
@@ -755,9 +690,9 @@ class QueueReader:
         for lease in leases:
             if lease.is_settled:
                 self._note_unsettled(lease)
-        if last := [one for one in leases if one.is_last and not (one.is_over and self._is_by_hand(one))]:
+        if last := [one for one in leases if one.is_at_limit and not (one.is_over and self._is_by_hand(one))]:
             self._log(logging.ERROR, self.wording.last_lost, last)
-        if not_yet_logged := [lease for lease in leases if not (lease.is_over or lease.is_last)]:
+        if not_yet_logged := [lease for lease in leases if not (lease.is_over or lease.is_at_limit)]:
             self._log(logging.WARNING, self.wording.lost, not_yet_logged)
         if self._handlers is not None:
             for lease in leases:

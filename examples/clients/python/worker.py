@@ -31,7 +31,7 @@ def work(job: queues.Job, held_until: float) -> queues.Settlement:
         return queues.Settlement(receipt=job.receipt, action=queues.SETTLEMENT_ACTION_UNTOUCHED)
     try:
         pack(job.value_text)
-    except ValueError as error:  # after its last delivery, the queue gives it up
+    except ValueError as error:  # after its last attempt, the queue gives it up
         again, delay = queues.SETTLEMENT_ACTION_AGAIN, Duration(seconds=30 * job.deliveries)
         return queues.Settlement(receipt=job.receipt, action=again, delay=delay, reason=str(error))
     return queues.Settlement(receipt=job.receipt, action=queues.SETTLEMENT_ACTION_DONE)

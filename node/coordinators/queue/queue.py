@@ -28,6 +28,7 @@ from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, 
 from penstock.node.coordinators.queue.priorities import Priorities, Ranking
 from penstock.node.coordinators.queue.reads import ReadPlanner
 from penstock.node.coordinators.queue.state import CoordinatorContext, Delivery, Lease, Parcel, QueueContext
+from penstock.node.coordinators.queue.suspects import Place
 from penstock.node.coordinators.queue.turns import Turns
 from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.protocol.errors import PenstockError
@@ -42,6 +43,8 @@ IDLE_MS = 10_000
 """A worker, or a selection of partitions, counts as active for this long after its last call."""
 READ_WAIT_MS = 2_000
 """A call without settlements waits this long for existing jobs that are being read, even if it asked for less."""
+FILL_WAIT_MS = 250
+"""For so long, a batch of suspects waits for the jobs that are being read."""
 WAKE_MS = 50
 """How long jobs wait for the workers whose watches they have ended, before they end as many again."""
 WAITING_CALLS = 10_000
@@ -493,6 +496,8 @@ class Queue:
             if partition.sweep():
                 del context.to_sweep[partition]
         self._assign_priorities()
+        if context.priorities > 1:
+            self.priorities.begin_step()
         self._serve_suspects()
         if context.priorities > 1:
             self._serve_by_priority()
@@ -507,14 +512,25 @@ class Queue:
         for selection in list(self._awaited) if offering else ():
             partitions = self._with_suspects(selection)
             for call in list(selection.waiting) if partitions else ():
+                if self._awaits_reads(selection, call):
+                    continue
                 delivery = self._new_delivery(call, call.request.max_jobs)
-                has_last = [self._give_suspects(partition, call.request, delivery) for partition in partitions]
-                if delivery.jobs and not any(has_last) and self.context.priorities < 2:  # a batch is filled up
-                    Turns([one for one in self.context.offering if one in selection.members], 1).give(delivery)
+                for partition in sorted(partitions, key=_first_place):
+                    self._give_suspects(partition, call.request, delivery)
+                if delivery.jobs and delivery.jobs_left and not self.context.suspects.is_on_trial(call.request.worker):
+                    self._fill_up(selection, call, delivery)
                 self._deliver(selection, call, delivery)
         for partition in [partition for partition in offering if not partition.suspects]:
             del offering[partition]
             self.context.to_plan[partition] = None
+
+    def _awaits_reads(self, selection: Selection, call: WorkerCall) -> bool:
+        """Whether a batch would lack the jobs that are being read, as when a scheduled worker begins."""
+        request, reads = call.request, self.reads
+        if not request.is_batch or request.settlements or self._coordinator.now_ms >= call.arrived_ms + FILL_WAIT_MS:
+            return False
+        has_others = any(one.at_hand and one in selection.members for one in self.context.offering)
+        return not has_others and any(reads.is_coming(one) and reads.has_jobs_to_read(one) for one in selection.members)
 
     def _with_suspects(self, selection: Selection) -> list[QueuePartition]:
         """Return the partitions whose suspects are next for a selection. With a share, no priority waits for ever."""
@@ -525,19 +541,23 @@ class Queue:
         highest = max((one.priority for one in (*partitions, *with_jobs)), default=0)
         return [one for one in partitions if one.priority == highest]
 
-    def _give_suspects(self, partition: QueuePartition, request: WorkerRequest, delivery: Delivery) -> bool:
-        """Add a partition's suspects to a delivery. Return whether one of them is in its last delivery."""
-        suspects, has_last = self.context.suspects, False
+    def _give_suspects(self, partition: QueuePartition, request: WorkerRequest, delivery: Delivery) -> None:
+        """Add a partition's suspects to a delivery."""
+        suspects = self.context.suspects
         while delivery.jobs_left and (entry := partition.next_suspect()) and suspects.admits(request, entry):
-            is_last = suspects.is_last(entry)
+            delivery.is_suspect = not request.is_batch and suspects.is_last(entry)
+            if not (delivery.is_suspect and request.is_busy) and not partition.give(entry, delivery):
+                return
             if not request.is_batch:
-                if not (is_last and request.is_busy):
-                    partition.give(entry, delivery)
-                delivery.jobs_left, delivery.is_suspect = 0, is_last
-            elif not partition.give(entry, delivery):
-                break
-            has_last |= is_last
-        return has_last
+                delivery.jobs_left = 0
+
+    def _fill_up(self, selection: Selection, call: WorkerCall, delivery: Delivery) -> None:
+        """Add other jobs to a batch of suspects, since a scheduled worker may ask only once."""
+        if self.context.priorities > 1:
+            ranking = Ranking(self.priorities, selection.members, 1, is_part=selection.is_part)
+            ranking.fill(delivery, self.priorities.member_of(call.request))
+        else:
+            Turns([one for one in self.context.offering if one in selection.members], 1).give(delivery)
 
     def _assign_priorities(self) -> None:
         """Apply the priorities to the partitions, if the settings or the partitions have changed."""
@@ -551,7 +571,6 @@ class Queue:
                 selection.is_held = False
 
     def _serve_by_priority(self) -> None:
-        self.priorities.begin_step()
         selections = list(self._awaited)
         for selection in selections:
             self._serve(selection, self._give_by_priority)
@@ -729,6 +748,10 @@ class Queue:
     def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
         self.dead_letter_error = error
         self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS
+
+
+def _first_place(partition: QueuePartition) -> list[Place]:
+    return partition.suspects[:1] if partition.next_suspect() else []
 
 
 def _is_wanted(selected: dict[QueuePartition, dict[Selection, None]], partition: QueuePartition) -> bool:

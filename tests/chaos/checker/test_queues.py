@@ -246,10 +246,13 @@ def test_a_job_that_is_put_back_with_a_delay(book, at, result, found):
     assert second_worker(book, at) == found
 
 
-def test_a_delivery_above_the_limit(book):
+@pytest.mark.parametrize(("failures", "found"), [(2, set()), (3, {"too-many-deliveries"})])
+def test_a_delivery_after_the_last_attempt(book, failures, found):
     book.jobs(1)
+    for number in range(1, failures + 1):
+        book.settle(book.take("a", 0, at=2 * number, number=number), "again", 2 * number + 1)
     book.settle(book.take("a", 0, at=10, number=4), "done", 11)
-    assert kinds(book.judge()) == {"too-many-deliveries"}
+    assert kinds(book.judge()) == found
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,8 @@
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from decimal import Decimal
 from itertools import islice
 from typing import Any
@@ -240,31 +242,40 @@ def test_the_suspects_of_two_kills_are_handed_out_together_with_the_tasks_of_all
     assert len(set(kombu.inbox("jobs", "others").receive(9))) == 9
 
 
+@contextmanager
+def a_task_that_kills_its_worker(kombu: Messaging, inbox: Inbox) -> Iterator[None]:
+    """Another worker takes the next task of `jobs`, and fails at the end of the block."""
+    inbox.consumer.cancel_by_queue("jobs")
+    kombu.send("suspect")
+    with suppress(ZeroDivisionError), kombu.connect() as killed:
+        Inbox(killed, [Queue("jobs")], None).receive(1)
+        yield
+        raise ZeroDivisionError
+    inbox.consumer.add_queue(Queue("jobs"))
+    inbox.consumer.consume()
+
+
 def test_a_last_delivery_waits_for_the_tasks_of_other_queues_and_says_so(
     kombu: Messaging, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With two deliveries, a task that kills its worker would otherwise take the other one into the dead letters."""
     inbox = kombu.inbox("jobs", "others", max_deliveries=2)
-    kombu.send("suspect")
-    kombu.send("innocent", queue="others")
-    inbox.receive(2)
-    messages = {message.payload: message for message in inbox.messages}
-    messages["suspect"].requeue()
-    wait_until(lambda: len(inbox.drain()) == 3 or "-Q jobs" in caplog.text, what="it has come again")
-    assert len(inbox.drain()) == 2
-    messages["innocent"].ack()
-    assert inbox.receive(3)[2] == "suspect"
+    with a_task_that_kills_its_worker(kombu, inbox):
+        kombu.send("innocent", queue="others")
+        inbox.receive(1)
+    wait_until(lambda: len(inbox.drain()) == 2 or "-Q jobs" in caplog.text, what="it has come again")
+    assert inbox.drain() == ["innocent"]
+    inbox.messages[0].ack()
+    assert inbox.receive(2)[1] == "suspect"
     assert caplog.text.count("-Q jobs") == 1
 
 
 @nightly
-def test_a_suspect_that_one_worker_puts_back_reaches_a_free_one(
+def test_a_suspect_that_waits_at_one_worker_reaches_a_free_one(
     kombu: Messaging, caplog: pytest.LogCaptureFixture
 ) -> None:
     busy = kombu.inbox("jobs", "others", max_deliveries=2)
-    kombu.send("suspect")
-    kombu.send("long", queue="others")
-    busy.receive(2)
-    next(message for message in busy.messages if message.payload == "suspect").requeue()
-    wait_until(lambda: "-Q jobs" in caplog.text, what="the busy worker has put it back")
+    with a_task_that_kills_its_worker(kombu, busy):
+        kombu.send("long", queue="others")
+        busy.receive(1)
+    wait_until(lambda: "-Q jobs" in caplog.text, what="the busy worker makes room")
     assert kombu.inbox("jobs").receive(1) == ["suspect"]

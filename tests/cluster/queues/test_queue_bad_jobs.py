@@ -72,16 +72,6 @@ async def test_a_job_that_ends_each_worker_becomes_a_dead_letter(calm_cluster, e
             await process_until(queue, consumer, handle, {"done": 50, "given_up": 1})
 
 
-async def test_stop_gives_up_no_job_of_a_queue_without_a_dead_letter_topic(calm_cluster, caplog):
-    async with raw_queue(calm_cluster, letters=False, max_deliveries=2) as queue, worker(queue) as consumer:
-        await queue.send(b"bad")
-        for _ in range(2):
-            with pytest.raises(HandlerError):
-                await consumer.process(lambda job: 1 / 0, on_failure=Stop())
-        await queue.until(given_up=0, delayed=1)
-    assert "put back for 300 s, and not given up" in caplog.text
-
-
 async def test_a_job_that_exits_is_a_suspect(calm_cluster):
     async with raw_queue(calm_cluster) as queue:
         await queue.send(b"bad", b"good")
@@ -96,6 +86,26 @@ async def test_a_job_that_exits_is_a_suspect(calm_cluster):
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
         answer = await queue.call("Take", topics=[queue.topic], max_jobs=2)
         assert (answer.suspect, [job.value for job in answer.jobs]) == (True, [b"bad"])
+
+
+async def test_jobs_that_exit_for_the_fault_of_another_are_not_given_up(calm_cluster):
+    """As when a process of their pool has died."""
+    async with raw_queue(calm_cluster, max_deliveries=2) as queue:
+        await queue.send(b"bad", b"good")
+        together = threading.Barrier(2)
+
+        def handle(job):
+            if job.deliveries == 1:
+                together.wait(PATIENCE_S)
+            if job.deliveries == 1 or job.value == b"bad":
+                sys.exit(1)
+
+        for _ in range(2):
+            with pytest.raises(HandlerError):
+                async with worker(queue) as consumer:
+                    await consumer.process(handle)
+        async with worker(queue) as consumer:
+            await process_until(queue, consumer, handle, {"done": 1, "given_up": 1})
 
 
 async def test_an_exit_in_a_task_of_the_handler_counts(calm_cluster):
@@ -166,18 +176,6 @@ async def test_a_job_whose_task_another_cancels_is_never_skipped(calm_cluster, s
         await queue.until(done=0, waiting=1, put_back=int(not stops))
 
 
-async def test_a_cancelled_job_that_has_no_other_way_out_reaches_on_skip(calm_cluster):
-    async def handle(job):
-        asyncio.current_task().cancel()
-        await asyncio.Event().wait()
-
-    skipped = []
-    async with raw_queue(calm_cluster, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
-        await queue.send(b"good")
-        await process_until(queue, consumer, handle, {"done": 1}, on_failure=Skip(on_skip=skipped.append))
-    assert [failure.record.value for failure in skipped] == [b"good"]
-
-
 async def test_under_stop_a_handler_that_cancels_its_own_task_ends_process(calm_cluster):
     async def handle(job):
         asyncio.current_task().cancel()
@@ -187,7 +185,7 @@ async def test_under_stop_a_handler_that_cancels_its_own_task_ends_process(calm_
         await queue.send(b"good")
         with pytest.raises(HandlerError):
             await consumer.process(handle, on_failure=Stop())
-        await queue.until(given_up=0, delayed=1)
+        await queue.until(given_up=1)
 
 
 async def test_a_handler_that_cancels_its_own_task_has_failed_and_the_worker_goes_on(calm_cluster):
@@ -228,7 +226,7 @@ async def test_without_a_policy_the_queue_says_when_a_job_is_given_up(calm_clust
         await queue.send(b"bad")
         statistics = await process_until(queue, consumer, lambda job: 1 / 0, {"given_up": 1})
     assert (statistics.failed, statistics.retried, statistics.dead_lettered) == (1, 0, 1)
-    assert "given up after its last delivery: the record at" in caplog.text
+    assert "given up after its last attempt: the record at" in caplog.text
 
 
 # ---- time limits

@@ -1,4 +1,4 @@
-"""process() loses no job of a queue without a dead-letter topic, and what PENSTOCK_COMPAT changes in a worker."""
+"""process() loses no job of a queue that names no dead-letter topic, and what PENSTOCK_COMPAT changes in a worker."""
 
 import asyncio
 import sys
@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from penstock.client import HandlerError, Retry, Skip, Stop, blocking
+from penstock.client import Admin, HandlerError, Retry, Skip, Stop
 from penstock.client.consumer.processing import policies, queue_run
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
@@ -15,7 +15,7 @@ from tests.cluster.conftest import CALM
 from tests.cluster.queues.operating_queues import FEW_PARTITIONS
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_bad_jobs import open_jobs, threads  # noqa: F401 - a fixture
-from tests.cluster.queues.test_queue_workers import process_until, worker
+from tests.cluster.queues.test_queue_workers import numbers, poll_exactly, process_until, worker
 from tests.nodes import formatted, running
 from tests.released.released_code import unpack_code
 from tests.waiting import until
@@ -45,128 +45,52 @@ def fail(_):
 
 
 @pytest.mark.usefixtures("short_waits")
-@pytest.mark.parametrize("most", [1, 2, 5])
 @pytest.mark.parametrize("stage", ["handle", "parse"])
-async def test_a_job_outlasts_an_outage_of_any_length(node, caplog, most, stage):
-    async with raw_queue(node, letters=False, max_deliveries=most) as queue, worker(queue) as consumer:
-        await queue.send(b"job")
-        seen = []
-
-        def work(job):
-            seen.append(job.deliveries)
-            if len(seen) < 8:
-                fail(job)
-
-        handler, options = (id, {"parse": work}) if stage == "parse" else (work, {})
-        statistics = await process_until(queue, consumer, handler, {"done": 1, "given_up": 0}, **options)
-    assert seen == [min(number, most) for number in range(1, 9)]
-    assert (statistics.retried, statistics.dead_lettered) == (7, 0)
+async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, caplog, stage):
+    async with raw_queue(node, letters=False) as queue, worker(queue) as consumer, Admin(node.bootstrap) as admin:
+        await queue.send(*numbers(3))
+        handler, options = (id, {"parse": fail}) if stage == "parse" else (fail, {})
+        statistics = await process_until(queue, consumer, handler, {"given_up": 3, "open": 0}, **options)
+        assert (statistics.retried, statistics.dead_lettered) == (12, 3)
+        await admin.retry_jobs(queue.name)
+        await process_until(queue, consumer, id, {"done": 3})
     assert "With PENSTOCK_COMPAT=0.12, `process` of a queue without `on_failure` raises `HandlerError`" in caplog.text
 
 
-async def test_a_kept_job_waits_while_the_blocking_worker_goes_on(node):
-    async with raw_queue(node, letters=False, max_deliveries=1) as queue:
-        await queue.send(b"bad", b"good")
-
-        def work():
-            with worker(queue, blocking.Consumer) as consumer:
-                return consumer.process(
-                    lambda job: fail(job) if job.value == b"bad" else consumer.stop(), concurrency=1
-                )
-
-        assert (await asyncio.to_thread(work)).failed == 1
-        await queue.until(done=1, delayed=1, given_up=0)
-
-
-@pytest.mark.usefixtures("short_waits")
-async def test_a_kept_job_outlives_a_lease_that_runs_out(node):
-    async with raw_queue(node, letters=False, max_deliveries=3) as queue:
-        await queue.send(b"job")
-        async with worker(queue) as consumer:
-            working = asyncio.create_task(consumer.process(fail))
-            await until(lambda: consumer.statistics().failed >= 4)
-            consumer.stop()
-            await working
-        await queue.take_exactly(1, lease={"seconds": 1})  # by a worker that is killed
-        await queue.until(expired=1, given_up=0, waiting=1)
-
-
 @pytest.mark.parametrize("policy", [None, Skip(), Stop()])
-async def test_a_job_that_exits_in_its_last_delivery_is_kept(node, policy):
+async def test_a_job_that_exits_in_its_only_delivery_is_a_dead_letter(node, policy):
     async with raw_queue(node, letters=False, max_deliveries=1) as queue:
         await queue.send(b"job")
         with pytest.raises(HandlerError):
             async with worker(queue) as consumer:
                 await consumer.process(lambda _: sys.exit(1), on_failure=policy)
-        await queue.until(delayed=1, given_up=0)
+        await queue.until(given_up=1, open=0)
 
 
-@pytest.mark.parametrize(("policy", "counts"), [(None, "delayed"), (Stop(), "delayed"), (Skip(), "given_up")])
-async def test_a_job_that_times_out_is_kept_unless_the_policy_skips(node, policy, counts):
-    async with raw_queue(node, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
-        await queue.send(b"job")
-        options = {"job_timeout_ms": 100, "on_failure": policy}
-        await process_until(queue, consumer, lambda _: asyncio.Event().wait(), {counts: 1}, **options)
-
-
-async def test_a_thread_that_hangs_keeps_its_job_until_it_ends(node, threads, caplog):  # noqa: F811
-    async with raw_queue(node, letters=False) as queue, worker(queue) as consumer:
-        await queue.send(b"hangs")
-        working = asyncio.create_task(process_until(queue, consumer, threads, {"done": 1}, job_timeout_ms=100))
-        await until(lambda: "still leased, and not given up" in caplog.text)
-        threads.go_on.set()
-        assert ((await working).dead_lettered, threads.begun) == (0, [0])
-
-
-async def test_and_puts_it_back_if_the_worker_ends_first(node, threads):  # noqa: F811
-    async with raw_queue(node, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
-        await queue.send(b"hangs")
-        with pytest.raises(HandlerError, match="1 of 1 handlers hang"):
-            await consumer.process(threads, concurrency=1, job_timeout_ms=100)
-        await queue.until(delayed=1, given_up=0)
-
-
-async def test_a_job_is_kept_if_the_dead_letter_topic_is_removed_while_it_runs(node):
-    async with raw_queue(node, max_deliveries=1) as queue, worker(queue) as consumer:
-        await queue.send(b"job")
-
-        async def handle(job):
-            await queue.call("AlterQueue", settings={"dead_letter_topic": ""})
-            fail(job)
-
-        await process_until(queue, consumer, handle, {"delayed": 1, "given_up": 0}, concurrency=1)
-
-
-@pytest.mark.usefixtures("short_waits")
-async def test_a_kept_job_becomes_a_dead_letter_once_there_is_a_topic_for_it(node):
-    async with raw_queue(node, max_deliveries=2) as queue, worker(queue) as consumer:
-        await queue.call("AlterQueue", settings={"dead_letter_topic": ""})
-        await queue.send(b"job")
-        working = asyncio.create_task(process_until(queue, consumer, fail, {"given_up": 1}))
-        await until(lambda: consumer.statistics().failed > 2)
-        await queue.call("AlterQueue", settings={"dead_letter_topic": queue.dead})
-        assert (await working).dead_lettered == 1
-        assert (await queue.letters(1))[0].value == b"job"
-
-
-async def test_a_node_of_0_12_loses_no_job_either_and_lets_no_worker_spin(tmp_path, monkeypatch):
-    command = ("env", f"PYTHONPATH={unpack_code(tmp_path / 'released', 'ab8de40')}", *PENSTOCKD)
-    with running(DevCluster.create(tmp_path / "node", make_plan(free_ports(2), limits=CALM), command)) as old:
-        async with raw_queue(old, letters=False, max_deliveries=2) as queue, worker(queue) as consumer:
-            await queue.send(b"bad", *[b"good"] * 20)
-
-            def handle(job):
-                return job.value == b"good" or fail(job)
-
-            assert (await process_until(queue, consumer, handle, {"done": 20}, max_in_flight=1)).failed == 1
-            await queue.until(waiting=1, put_back=0)
-            monkeypatch.setattr(policies, "QUEUE_BACKOFF_MS", 2)
-            await process_until(
-                queue, consumer, lambda job: consumer.statistics().failed > 5 or fail(job), {"done": 21}
-            )
-        async with raw_queue(old, max_deliveries=2) as queue, worker(queue) as consumer:
-            await queue.send(b"bad")
-            await process_until(queue, consumer, fail, {"given_up": 1})
+async def test_a_node_of_0_21_drops_no_job_of_process_and_keeps_last_deliveries_apart(tmp_path, threads):  # noqa: F811
+    command = ("env", f"PYTHONPATH={unpack_code(tmp_path / 'released', 'f43eb76')}", *PENSTOCKD)
+    plan = make_plan(free_ports(2), limits=CALM | FEW_PARTITIONS)
+    with running(DevCluster.create(tmp_path / "node", plan, command)) as old:
+        async with raw_queue(old, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
+            await queue.send(b"raises")
+            assert (await process_until(queue, consumer, fail, {"delayed": 1})).retried == 1
+            await queue.send(b"times out")
+            await process_until(queue, consumer, lambda _: asyncio.Event().wait(), {"delayed": 2}, job_timeout_ms=100)
+            await queue.send(b"exits", b"hangs")
+            with pytest.raises(HandlerError, match="SystemExit"):
+                await consumer.process(lambda _: sys.exit(1), concurrency=1)
+            with pytest.raises(HandlerError, match="1 of 1 handlers hang"):
+                await consumer.process(threads, concurrency=1, job_timeout_ms=100)
+            await queue.until(delayed=4, given_up=0)
+        async with raw_queue(old, max_deliveries=2) as queue:
+            await queue.send(*numbers(4))
+            async with worker(queue) as consumer:
+                await poll_exactly(consumer, 4)
+            async with worker(queue) as consumer:
+                await poll_exactly(consumer, 1)
+                assert await consumer.poll(4, 0) == []
+            async with worker(queue) as consumer:
+                await process_until(queue, consumer, id, {"done": 3, "given_up": 1})
 
 
 # ---- PENSTOCK_COMPAT=0.12

@@ -5,8 +5,7 @@ import pickle
 
 import pytest
 
-from penstock.client import Admin, InvalidRequestError, Job, LeaseLostError, Retry, Skip, blocking
-from penstock.client.cli.queues.queue_text import head_lines
+from penstock.client import InvalidRequestError, Job, LeaseLostError, Retry, Skip, blocking
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, poll_exactly, process_until, told, worker
 from tests.waiting import until
@@ -16,11 +15,12 @@ pytestmark = pytest.mark.long
 LONG_LEASE_MS = 10 * 1000 * PATIENCE_S
 
 
-async def suspects(queue, count):
-    """Send jobs, which a worker takes and does not settle."""
+async def suspects(queue, count, times=1):
+    """Send jobs, which so many workers take and do not settle."""
     await queue.send(*numbers(count))
-    async with worker(queue) as consumer:
-        await poll_exactly(consumer, count)
+    for _ in range(times):
+        async with worker(queue) as consumer:
+            await poll_exactly(consumer, count)
 
 
 @pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
@@ -30,6 +30,9 @@ async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(calm_clu
         settings = {"lease_ms": LONG_LEASE_MS, "auto_extend_ms": auto_extend_ms}
         async with worker(queue, **settings) as killed:
             assert [job.offset for job in await poll_exactly(killed, 1)] == [0]
+            assert [job.offset for job in await killed.poll(6, PATIENCE_S)] == [1, 2, 3]
+        async with worker(queue, **settings) as killed:
+            assert [job.offset for job in await killed.poll(6, PATIENCE_S)] == [0]
             assert [await killed.poll(6, 0) for _ in range(3)] == [[]] * 3
         async with worker(queue, **settings) as consumer:
             for _ in range(3):
@@ -37,17 +40,22 @@ async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(calm_clu
         await queue.until(given_up=1, done=3)
 
 
-async def test_a_suspect_is_not_polled_while_another_job_is_held(calm_cluster, monkeypatch):
-    monkeypatch.setattr("penstock.client.consumer.queue.suspects.ALONE_MS", LONG_LEASE_MS)
-    settings = {"lease_ms": LONG_LEASE_MS, "auto_extend_ms": 600_000}
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, **settings) as consumer:
-        await queue.send(b"suspect", b"good")
-        async with worker(queue) as killed:
-            await poll_exactly(killed, 1)
-            good = await poll_exactly(consumer, 1)
-        assert [await consumer.poll(6, 0) for _ in range(3)] == [[]] * 3
-        consumer.done(good)
-        assert [job.value for job in await poll_exactly(consumer, 1)] == [b"suspect"]
+@pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
+async def test_a_scheduled_worker_does_all_jobs_in_two_runs_after_four_that_have_failed(calm_cluster, auto_extend_ms):
+    async def run(count, *, fails):
+        async with worker(queue, lease_ms=LONG_LEASE_MS, auto_extend_ms=auto_extend_ms) as consumer:
+            jobs = await poll_exactly(consumer, count)
+            assert await consumer.poll(100, 0) == []
+            if not fails:
+                consumer.done(jobs)
+
+    async with raw_queue(calm_cluster, max_deliveries=3) as queue:
+        await queue.send(*numbers(40))
+        for count in (40, 40, 10, 10):
+            await run(count, fails=True)
+        for count in (10, 30):
+            await run(count, fails=False)
+        await queue.until(done=40, given_up=0)
 
 
 @pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
@@ -78,7 +86,7 @@ async def test_a_suspect_that_is_left_unsettled_holds_no_new_jobs_back(calm_clus
 
 async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm_cluster):
     async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
-        await suspects(queue, 3)
+        await suspects(queue, 3, times=2)
         batch = await poll_exactly(consumer, 1)
         batch[0].lease.until_ms -= LONG_LEASE_MS * 3 // 4
         consumer.done(batch + await poll_exactly(consumer, 2))
@@ -87,7 +95,7 @@ async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm
 
 async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(calm_cluster):
     async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
-        await suspects(queue, 3)
+        await suspects(queue, 3, times=2)
         batch = await poll_exactly(consumer, 1)
         assert await consumer.poll(1, 0) == []
         lease = batch[0].lease
@@ -206,22 +214,7 @@ async def test_a_task_group_that_fails_during_a_stop_has_failed(calm_cluster):
         assert (await consumer.process(handle)).retried == 1
 
 
-@pytest.mark.parametrize("ordered", [True, False])
-async def test_the_log_and_the_description_say_that_a_kept_job_blocks_its_key(calm_cluster, caplog, ordered):
-    def handle(job):
-        return 1 / job.offset
-
-    async with raw_queue(calm_cluster, letters=False, ordered=ordered, max_deliveries=1) as queue:
-        await queue.send(b"bad", b"good", key=b"ada")
-        async with worker(queue) as consumer, Admin(calm_cluster.bootstrap) as admin:
-            await process_until(queue, consumer, handle, {"delayed": 1, "open": 1 + ordered, "leased": 0})
-            lines = "\n".join(head_lines((await admin.describe_queue(queue.name)).summary))
-    assert ("the queue has 1 key that is blocked by a job that was put back" in lines) == ordered
-    line = next(one for one in caplog.messages if "not given up" in one)
-    assert ("it blocks the later jobs of its key" in line) == ordered or "if the queue is ordered" in line
-
-
-async def test_the_policy_that_the_log_names_lets_the_key_go_on(calm_cluster):
+async def test_a_job_that_always_fails_lets_its_key_go_on(calm_cluster):
     async with raw_queue(calm_cluster, letters=False, ordered=True, max_deliveries=1) as queue, worker(queue) as one:
         await queue.send(b"bad", b"good", key=b"ada")
-        await process_until(queue, one, lambda job: 1 / job.offset, {"done": 2}, on_failure=Retry(1, then=Skip()))
+        await process_until(queue, one, lambda job: 1 / job.offset, {"done": 1, "given_up": 1})

@@ -319,7 +319,7 @@ async def test_a_queue_that_contradicts_the_worker_is_refused_before_any_job(cal
     async with raw_queue(calm_cluster, letters=False) as queue:
         await queue.send(b"1")
         for settings, policy, why in (
-            ({}, DeadLetter(queue.dead), "it has no dead-letter topic"),
+            ({}, DeadLetter(queue.dead), "it has no named dead-letter topic"),
             ({}, Retry(attempts=6), "gives a job up after 5 deliveries"),
             ({"ordered": True}, Skip(), "it is not ordered"),
         ):
@@ -518,10 +518,12 @@ async def test_a_bad_job_that_ends_each_worker_takes_no_others_along(calm_cluste
     async with raw_queue(calm_cluster, letters=False) as queue:
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
         await queue.send(*numbers(5))
+        for count in (5, 5, 2, 2):
+            async with worker(queue) as consumer:
+                assert len(await consumer.poll(5, PATIENCE_S)) == count
+        await queue.until(given_up=0, waiting=5)
         async with worker(queue) as consumer:
-            await poll_exactly(consumer, 5)
-        async with worker(queue) as consumer:
-            assert [job.offset for job in await consumer.poll(5, PATIENCE_S)] == [0]
+            assert [job.offset for job in await consumer.poll(5, PATIENCE_S)] == [4]
         await queue.until(given_up=1, waiting=4)
 
 

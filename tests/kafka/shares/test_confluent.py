@@ -7,7 +7,8 @@ from collections import Counter
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
-from tests.cluster.queues.queueing import PATIENCE_S, raw_queue, seconds
+from penstock.protocol.limits import UNSETTLED_REASON
+from tests.cluster.queues.queueing import AGAIN, PATIENCE_S, raw_queue, seconds
 
 pytestmark = pytest.mark.first
 
@@ -82,3 +83,15 @@ async def test_it_puts_back_what_it_has_when_it_closes(kafka):
         await queue.send(b"unfinished")
         await asyncio.to_thread(work)
         assert [job.deliveries for job in await queue.take_exactly(1)] == [2]
+
+
+async def test_the_records_of_a_poll_outlive_consumers_that_fail_on_one_of_them(kafka):
+    def fail():
+        with share_consumer(kafka, queue, **{"share.acknowledgement.mode": "explicit"}) as consumer:
+            return len(next(filter(None, polled(consumer))))
+
+    async with raw_queue(kafka, lease=seconds(600), max_deliveries=2) as queue:
+        await queue.send(*[b"job"] * 8)
+        await queue.settle(await queue.take_exactly(8), AGAIN, reason=UNSETTLED_REASON)
+        assert [await asyncio.to_thread(fail) for _ in range(2)] == [8, 2]
+        await queue.until(given_up=0, waiting=8)

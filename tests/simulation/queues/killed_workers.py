@@ -5,6 +5,7 @@ Only the calls between them are replaced, by a delay. A job is named by its queu
 
 import asyncio
 import contextlib
+import itertools
 from collections import Counter
 from functools import partial
 from types import SimpleNamespace
@@ -32,16 +33,21 @@ ONE_WAY_S = (0.001, 0.003)
 
 
 class World:
-    """Queues with so many jobs each. `seconds` says how long a job takes, and `fatal` after how long some kill."""
+    """Queues with so many jobs each. `seconds` says how long a job takes, and `fatal` after how long some kill.
 
-    def __init__(self, jobs, seed=0, *, seconds=lambda _: 1.0, fatal=(), letters=True, keys=None, **settings):
+    `failures` says how often a job raises an exception before it succeeds.
+    """
+
+    def __init__(self, jobs, seed=0, *, seconds=lambda _: 1.0, fatal=(), failures=(), keys=None, **settings):
         self.scheduler, self.seconds, self.fatal = Scheduler(seed), seconds, dict(fatal)
         self.rng = self.scheduler.rng("calls")
-        self.settings = {"dead_letter_topic": "dead" if letters else "", "ordered": bool(keys)} | settings
+        self.settings = {"dead_letter_topic": "dead", "ordered": bool(keys)} | settings
         key_of = (lambda offset: b"%d" % (offset % keys)) if keys else lambda _: None
         self.stands = {name: Stand(count, key_of=key_of, **self.settings) for name, count in jobs.items()}
         self.jobs = {(name, offset) for name, count in jobs.items() for offset in range(count)}
-        self.done, self.starts = set(), Counter()
+        self.done, self.starts, self.failures = set(), Counter(), Counter(dict(failures))
+        self.calls = self.kills = 0
+        self.names = (f"worker-{number}" for number in itertools.count())
         self._began_s = self.scheduler.now
         self._tick()
 
@@ -51,10 +57,18 @@ class World:
 
     @property
     def is_finished(self):
-        return all(one.partition.cursor >= one.end and not self._open(one) for one in self.stands.values())
+        return all(one.partition.cursor >= one.end and not one.partition.entries for one in self.stands.values())
 
-    def _open(self, stand):
-        return len(stand.partition.entries) > stand.partition.dying
+    @property
+    def given_up(self):
+        return {
+            (name, job.offset) for name, stand in self.stands.items() for order in stand.parcels for job in order.jobs
+        }
+
+    def send(self, count, queue="a"):
+        stand = self.stands[queue]
+        self.jobs |= {(queue, offset) for offset in range(stand.end, stand.end + count)}
+        stand.end += count
 
     def step(self, stand):
         stand.now_ms = 1_000 + int(1000 * self.now_s)
@@ -62,6 +76,10 @@ class World:
 
     def _tick(self):
         for stand in self.stands.values():
+            for order in stand.parcels:
+                if order.parcel in stand.queue.context.parcels:
+                    stand.queue.on_parcel(order, None)
+            stand.core.tick()
             self.step(stand)
         self.scheduler.after(TICK_S, self._tick)
 
@@ -77,12 +95,12 @@ class World:
             self.run(32)
 
     def lose(self, count, times, queue="a"):
-        """Let the first jobs lose so many deliveries together, as with killed workers that kept nothing apart."""
+        """Let the first jobs lose so many deliveries together, in a worker that does batches."""
         stand = self.stands[queue]
         for _ in range(times):
-            left = count
+            left, name = count, next(self.names)
             while left:
-                answers = stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "ada", (), (MAILS,), max_jobs=left))
+                answers = stand.submit(WorkerRequest(QUEUE, QUEUE_ID, name, (), (MAILS,), max_jobs=left, is_batch=True))
                 self.step(stand)
                 left -= len(answers[0].jobs)
             self.run(32)
@@ -96,13 +114,14 @@ class World:
         for one in running:
             one.kill()
         assert self.is_finished, f"{len(self.jobs - self.done)} jobs are left"
-        return self.jobs - self.done
+        assert self.done | self.given_up == self.jobs
+        return self.given_up
 
     def run_once(self, program, limit_s=600):
         """Return how many seconds a program takes."""
         worker, began_s = Worker(self, program), self.now_s
-        self.run(limit_s, worker.task.done)
-        has_ended = worker.task.done()
+        self.run(limit_s, lambda: worker.task.done() or not worker.is_alive)
+        has_ended = worker.task.done() or not worker.is_alive
         worker.kill()
         assert has_ended
         return self.now_s - began_s
@@ -113,14 +132,12 @@ class Line:
 
     failing_since_ms = last_error = None
 
-    def __init__(self, world, name):
+    def __init__(self, world, name, worker):
+        self._worker = worker
         self._world, self._name, self._stand = world, name, world.stands[name]
 
     async def prepare(self, *_, **__):
         return QUEUE_ID
-
-    async def settings(self):
-        return self._stand.queue.info.settings
 
     async def close(self):
         pass
@@ -130,18 +147,18 @@ class Line:
 
     async def take(self, request, _):
         wait_ms = 0 if request.settlements else request.wait.ToMilliseconds()
-        answer = await self._call(request, (MAILS,), max_jobs=request.max_jobs, wait_ms=wait_ms, is_busy=request.busy)
+        kind = {"is_busy": request.busy, "is_batch": request.batch, "needs_more": request.needs_more}
+        answer = await self._call(request, (MAILS,), max_jobs=request.max_jobs, wait_ms=wait_ms, **kind)
         settings = self._stand.queue.info.settings
         response = pb.TakeResponse(results=answer.results, suspect=answer.is_suspect)
         response.max_deliveries = settings.max_deliveries
-        response.has_dead_letter_topic = bool(settings.dead_letter_topic)
+        response.has_dead_letter_topic = True
         response.lease.FromMilliseconds(answer.lease_ms)
         response.waited.FromMilliseconds(answer.waited_ms)
         for job in answer.jobs:
             receipt = b"%d %s" % (job.offset, answer.lease)
-            response.jobs.add(
-                topic=self._name, offset=job.offset, key=job.key, deliveries=job.deliveries, receipt=receipt
-            )
+            counts = {"deliveries": job.deliveries, "lost_deliveries": job.lost}
+            response.jobs.add(topic=self._name, offset=job.offset, key=job.key, receipt=receipt, **counts)
         return response
 
     async def _call(self, request, *topics, **fields):
@@ -160,7 +177,8 @@ class Line:
             stand.core.submit(WorkerCall(call, stand.now_ms, reply))
             stand.run()
 
-        call = WorkerRequest(QUEUE, QUEUE_ID, "ada", settlements, *topics, **fields)
+        world.calls += 1
+        call = WorkerRequest(QUEUE, QUEUE_ID, self._worker, settlements, *topics, **fields)
         world.scheduler.after(world.rng.uniform(*ONE_WAY_S), arrive)
         return await answered
 
@@ -169,7 +187,7 @@ class Worker:
     """A process that runs a program."""
 
     def __init__(self, world, program):
-        self.world, self.is_alive, self.running = world, True, set()
+        self.world, self.name, self.is_alive, self.running = world, next(world.names), True, set()
         self.loop = SimLoop(world.scheduler, "worker", lambda: 0.0001)
         self.task = self.loop.run(self.loop.create_task, program(self))
 
@@ -180,34 +198,42 @@ class Worker:
         self.is_alive = False
         self.loop.close()
 
+    def _die(self):
+        self.world.kills += self.is_alive
+        self.kill()
+
     def reader(self, name="a", **settings):
         session = SimpleNamespace(clock=LoopClock(self.loop), loop=self.loop, rng=self.world.rng, unique=lambda: "id")
         session.connections = SimpleNamespace(cluster=SimpleNamespace(on_gone=[]))
-        reader = QueueReader(QueueConfig(name, (name,), "ada", **settings), ConsumerConfig(), session, None)
-        reader._coordinator = Line(self.world, name)
+        reader = QueueReader(QueueConfig(name, (name,), self.name, **settings), ConsumerConfig(), session, None)
+        reader._coordinator = Line(self.world, name, self.name)
         return reader
 
     async def work(self, job):
         world, name = self.world, (job.topic, job.offset)
         world.starts[name] += 1
         if name in world.fatal:
-            world.scheduler.after(world.fatal[name], self.kill)
+            world.scheduler.after(world.fatal[name], self._die)
             await asyncio.Event().wait()
         self.running.add(name)
         await asyncio.sleep(world.seconds(name))
         self.running.discard(name)
+        if world.failures[name]:
+            world.failures[name] -= 1
+            raise ConnectionError
         world.done.add(name)
 
 
 # ---- programs
 
 
-async def process(worker, slots=20):
+async def process(worker, slots=20, **settings):
     async def handle(job):
         await worker.work(job)
 
     calls = partial(HandlerInvoker, handle, None, slots)
-    await JobProcessingLoop(worker.reader(), ProcessConfig(concurrency=slots), calls, None, worker.world.rng).run()
+    config = ProcessConfig(concurrency=slots, **settings)
+    await JobProcessingLoop(worker.reader(), config, calls, None, worker.world.rng).run()
 
 
 async def pool(worker, slots=20, **settings):
@@ -298,3 +324,16 @@ async def batches(worker, timeout_s=5, at_empty="ends", size=50, fails_at=None, 
             break
     await reader.commit()
     await reader.finish()
+
+
+async def scheduled(worker, polls=None, dies=False, **settings):
+    """Takes all that waits, by so many polls or until one is empty. Then it does these jobs, or dies, and ends."""
+    reader, jobs = worker.reader(**settings), []
+    for _ in range(polls) if polls else itertools.count():
+        jobs += (more := await reader.poll(1_000, 2))
+        if not more:
+            break
+    if not dies:
+        await asyncio.gather(*map(worker.work, jobs))
+        reader.settle_by_hand(jobs, DONE)
+        await reader.finish()

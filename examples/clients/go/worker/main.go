@@ -35,7 +35,7 @@ func work(lease context.Context, job *penstock.Job) *penstock.Settlement {
 	settlement := &penstock.Settlement{Receipt: job.Receipt, Action: penstock.SettlementAction_SETTLEMENT_ACTION_DONE}
 	if lease.Err() != nil { // another worker may have it
 		settlement.Action = penstock.SettlementAction_SETTLEMENT_ACTION_UNTOUCHED
-	} else if err := pack(lease, job.GetValueText()); err != nil { // after its last delivery, the queue gives it up
+	} else if err := pack(lease, job.GetValueText()); err != nil { // after its last attempt, the queue gives it up
 		settlement.Action = penstock.SettlementAction_SETTLEMENT_ACTION_AGAIN
 		settlement.Delay, settlement.Reason = durationpb.New(time.Duration(job.Deliveries)*30*time.Second), err.Error()
 	}

@@ -134,7 +134,7 @@ class ShareExchange:
         partitions = self._led() if self._request.is_fetch and self._request.epoch != CLOSES else ()
         wait_s = min(demand.wait_s, PAUSE_S) if self.fetch_refusals else demand.wait_s
         pause_s, max_bytes = self._allowance(demand.max_bytes)
-        take = self._call._replace(partitions=partitions, max_bytes=max_bytes, yield_ms=demand.yield_ms)
+        take = self._call._replace(partitions=partitions, max_bytes=max_bytes, yield_ms=demand.yield_ms, is_batch=True)
         take = take._replace(max_jobs=demand.max_jobs if partitions and self._call.queue_id else 0)
         if settlements or releases:
             await self._settle(self._call if pause_s else take, settlements, releases)

@@ -221,7 +221,7 @@ class ShareSessions:
 
         Only jobs in partitions that the session still has are released: Java's client closes a session whose partitions
         have all moved, and does not ask whether its application is still processing their records. The released
-        deliveries count as attempts, since the application may have failed on one of them.
+        jobs become suspects, since the application may have failed on one of them.
         """
         session = self._drop(key)
         return [
