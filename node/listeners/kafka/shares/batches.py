@@ -52,7 +52,7 @@ def _runs(jobs: Sequence[Job], most_ms: int) -> Iterator[Sequence[Job]]:
 
 
 def _payload(jobs: Sequence[Job], *, append_time: bool) -> bytes:
-    _, _, offsets, _, times, keys, values, headers, _, _ = zip(*jobs, strict=True)
+    _, _, offsets, _, times, keys, values, headers, *_ = zip(*jobs, strict=True)
     encoded = {
         at: encode_kafka_headers((name.encode(), value) for name, value in job_headers)
         for at, job_headers in enumerate(headers)
