@@ -193,10 +193,11 @@ class LoopChannel:
     async def _attempt(self, connect_s: float) -> "_ClientConnection":
         """Try each address. Raises _ConnectError, with the failure of one that answered if there is any."""
         last_error = ""
-        async with contextlib.aclosing(ended_attempts(await self._resolve(), connect_s)) as attempts:
+        attempts = ended_attempts(await self._resolve(), connect_s, self._greet, lambda unused: unused.abort(CLOSED))
+        async with contextlib.aclosing(attempts):
             async for target, attempt in attempts:
                 try:
-                    return await self._greet(attempt.result())
+                    return _unless_refused(attempt.result())
                 except OSError as error:
                     last_error = (
                         last_error
@@ -229,7 +230,7 @@ class LoopChannel:
         return self._targets
 
     async def _greet(self, connected: socket.socket) -> "_ClientConnection":
-        """Begin TLS and HTTP/2, and wait for the server's SETTINGS. Raises _ConnectError."""
+        """Begin TLS and HTTP/2, and wait for the server's SETTINGS or the connection's end. Raises _ConnectError."""
         connection = _ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
         tls: dict[str, Any] = {}
         if self._tls is not None:
@@ -246,9 +247,6 @@ class LoopChannel:
             if connection.is_open:
                 connection.abort(CLOSED)
             raise
-        if connection.refusal:
-            connection.abort(connection.refusal)
-            raise _ConnectError(connection.refusal)
         return connection
 
     def _retire(self, connection: "_ClientConnection") -> None:
@@ -290,6 +288,14 @@ class LoopChannel:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _unless_refused(connection: "_ClientConnection") -> "_ClientConnection":
+    """Return a connection if it takes calls at this moment. Raises _ConnectError."""
+    if connection.refusal:
+        connection.abort(connection.refusal)
+        raise _ConnectError(connection.refusal)
+    return connection
 
 
 def _end_of(call: ClientCall) -> "asyncio.Future[None]":

@@ -75,18 +75,26 @@ async def connect_by_name(address: Address, connect_to: Callable[[str, int], Awa
 
 
 async def ended_attempts(
-    targets: Sequence[ResolvedAddress], timeout_s: float
-) -> AsyncGenerator[tuple[ResolvedAddress, asyncio.Task[socket.socket]]]:
-    """Call `connect` for each address, and yield each attempt when it has ended. The caller closes the generator.
+    targets: Sequence[ResolvedAddress],
+    timeout_s: float,
+    greet: Callable[[socket.socket], Awaitable[Connected]],
+    discard: Callable[[Connected], None],
+) -> AsyncGenerator[tuple[ResolvedAddress, asyncio.Task[Connected]]]:
+    """Connect to each address and greet it, and yield each attempt when it has ended. The caller closes the generator.
 
-    The next attempt begins when one has ended or after NEXT_ADDRESS_S, so silent addresses hold up the others little.
+    The next attempt begins when one has ended or after NEXT_ADDRESS_S, so silent addresses hold up the others little,
+    whether or not they accept connections. `discard` closes a connection that was made but not yielded.
     """
-    untried, attempts = list(targets), dict[asyncio.Task[socket.socket], ResolvedAddress]()
+
+    async def reach(target: ResolvedAddress) -> Connected:
+        return await greet(await connect(target, timeout_s))
+
+    untried, attempts = list(targets), dict[asyncio.Task[Connected], ResolvedAddress]()
     try:
         while untried or attempts:
             if untried:
                 target = untried.pop(0)
-                attempts[asyncio.create_task(connect(target, timeout_s))] = target
+                attempts[asyncio.create_task(reach(target))] = target
             patience_s = NEXT_ADDRESS_S if untried else None
             await asyncio.wait(attempts, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
             for attempt in [attempt for attempt in attempts if attempt.done()]:
@@ -95,7 +103,7 @@ async def ended_attempts(
         # Nothing is awaited here: the caller's new connection could close before the caller has begun to watch it.
         for attempt in attempts:
             if not attempt.cancel() and not attempt.cancelled() and attempt.exception() is None:
-                attempt.result().close()
+                discard(attempt.result())
 
 
 async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:

@@ -17,6 +17,7 @@ from cryptography import x509
 from penstock.client.local.ports import free_ports
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network.loop_grpc import channel as module
+from penstock.node.network.loop_grpc import dialing
 from penstock.node.network.tls.credentials import InterNodeTls
 from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.tls import PeerTlsSettings
@@ -101,6 +102,22 @@ async def test_a_server_that_does_not_greet_is_not_connected(greeting: bytes, mo
     async with answering(greeting, b"") as channel:
         assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
         assert channel.get_state() is State.TRANSIENT_FAILURE
+
+
+async def test_a_call_does_not_wait_for_an_address_that_accepts_and_stays_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Replication, heartbeats, probes and forwarded calls all use such channels."""
+    monkeypatch.setattr(module, "GREETING_S", 2 * ends.WAIT_S)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        async with serving() as served, served.at("node..1").channel("nghttp2") as channel:
+            addresses = (silent.getsockname(), tuple(served.address))
+            targets = [dialing.ResolvedAddress(socket.AF_INET, address) for address in addresses]
+            monkeypatch.setattr(dialing, "_look_up", lambda _: targets)
+            assert await channel.unary_unary("/t.T/Echo")(b"here", timeout=ends.WAIT_S) == b"here"
+            reader, writer = await asyncio.open_connection(sock=silent.accept()[0])
+            with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+                await asyncio.wait_for(reader.read(), ends.WAIT_S)  # the channel has closed that connection
 
 
 async def test_a_name_is_looked_up() -> None:
