@@ -234,6 +234,7 @@ _HANDLERS = {
     "timeout_now": "_on_timeout_now",
     "append_entries": "_on_append_entries",
     "snapshot_chunk": "_on_snapshot_chunk",
+    "part": "_on_part",
     "next_node_idx": "_on_append_answer",
     "snapshot_progress": "_on_snapshot_progress",
     "apply_command": "_on_apply_command",
@@ -812,9 +813,10 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self._send_snapshot(node)
             return
         self._snapshot_senders.pop(node, None)
-        entries = self._batch(node)
+        # A probe has no entries: it is repeated after each refusal that was on its way, which would fill a slow link.
+        entries = [] if node in self._floors else self._batch(node)
         while self._send_entries(node, entries):
-            if not entries or node in self._floors:
+            if not entries:
                 return
             entries = self._batch(node)
             if not entries:
@@ -961,6 +963,14 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             "reset": reset,
         }
         self.__transport.send(node, message)
+
+    def _on_part(self, node: PeerNode, message: Message) -> None:
+        """A large message of the leader is arriving, with its heartbeats behind it. Take each part for one.
+
+        The answer says nothing of the log. It keeps a leader in office that needs this node for its majority.
+        """
+        if self._follow(node, message):
+            self._answer(node, 0, success=False)
 
     def _on_append_entries(self, node: PeerNode, message: Message) -> None:
         """Append new entries.

@@ -174,6 +174,7 @@ _DECODERS: dict[str, Callable[[Any], Message]] = {
         "command": record.command,
     },
     "forward_answer": _decode_forward_answer,
+    "part": lambda _: {"type": "part"},  # its data is for `raft.parts`
 }
 
 

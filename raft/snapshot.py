@@ -1,8 +1,8 @@
 """Raft snapshots: their encoded form, called a frame, and its transfer to a follower in chunks. Pure.
 
 Invariants: a frame names its position in the log, and the configuration at that position. Each chunk has a CRC, and so
-has the whole frame. At most one chunk at a time is sent to a follower. Only the answer to the latest message triggers
-the next chunk.
+has the whole frame. At most one chunk at a time is sent to a follower. The next one is triggered by the first answer
+to that chunk, or to a question that was sent behind it.
 """
 
 import itertools
@@ -79,28 +79,28 @@ class SnapshotSender:
         self._chunk_bytes = chunk_bytes
         self._crc = zlib.crc32(snapshot.frame)
         self._sequences = sequences or itertools.count(1)
-        self._sequence = 0  # of the latest message
+        self._awaited: int | None = None  # the first message whose answer counts; None while none is awaited
         self._asked_at = 0.0
-        self._awaiting = False
 
     def next(self, position: int | None, now: float) -> SnapshotChunk:
         """Return the chunk at this position. For None, return a message that asks the follower for its position."""
-        self._sequence = next(self._sequences)
-        self._asked_at, self._awaiting = now, True
+        sequence, self._asked_at = next(self._sequences), now
+        if position is not None or self._awaited is None:
+            self._awaited = sequence
         frame = self.snapshot.frame
         data = b"" if position is None else frame[position : position + self._chunk_bytes]
         frame_fields = (self.snapshot.index, self.snapshot.term, len(frame), self._crc)
-        return SnapshotChunk(*frame_fields, position or 0, data, zlib.crc32(data), self._sequence)
+        return SnapshotChunk(*frame_fields, position or 0, data, zlib.crc32(data), sequence)
 
     def is_due(self, now: float, patience: float) -> bool:
         """Whether to ask the follower for its position: nothing was sent yet, or the answer is late."""
-        return not self._awaiting or now - self._asked_at >= patience
+        return self._awaited is None or now - self._asked_at >= patience
 
     def is_answer(self, index: int, sequence: int) -> bool:
-        """Whether this is the answer to the latest message. Each answer counts once."""
-        if not self._awaiting or (index, sequence) != (self.snapshot.index, self._sequence):
+        """Whether this answer triggers the next chunk. It may come after further questions, as on a slow link."""
+        if self._awaited is None or index != self.snapshot.index or sequence < self._awaited:
             return False
-        self._awaiting = False
+        self._awaited = None
         return True
 
 

@@ -6,7 +6,8 @@ stream of a peer ends its previous one before any message of the new one is proc
 that names cluster, node, journal and process. A stream ends if a name is wrong, if the greeting contradicts the cluster
 UUID that a node learns later, or if it comes from a second process with the same node id (`raft.twins`). Idle streams
 send keepalives, so that the first request for votes finds a working one. All queues have limits: a full send queue
-refuses the message, and a full inbox pauses reading.
+refuses the message, and a full inbox pauses reading. Requests are small, so that a slow link does not look silent
+(`raft.parts`).
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
 the stream that it opened itself. The same holds for a voter that has moved, as long as nobody knows its new address.
@@ -36,6 +37,7 @@ import grpc.aio
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.protocol.address import canonical, grpc_target
 from penstock.protocol.connecting import Outage, plain_reason
+from penstock.protocol.keepalive import FIXED_WINDOW
 from penstock.protocol.stream_status import StreamEndStatus
 from penstock.raft import messages
 from penstock.raft.addressee import NodeAddressee, addressed
@@ -44,24 +46,26 @@ from penstock.raft.errors import NodeIdTakenError, TwinError
 from penstock.raft.journal_records import JournalIdentity
 from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
 from penstock.raft.outbox import Message
+from penstock.raft.parts import MAX_WHOLE_BYTES, PART_BYTES, MessageAssembler, split
 from penstock.raft.twins import NodeIdClaim, NodeIdClaims
 
 PROTOCOL = 1
 QUEUE_BYTES = 32 * 1024 * 1024  # the limit for each peer on bytes not yet passed to gRPC
-REQUEST_BYTES = 1024 * 1024  # the size limit of the messages that are sent together in one request
+REQUEST_BYTES = PART_BYTES  # the size limit of the messages that are sent together in one request
 KEEPALIVE_S = 0.9
 DEAD_S = 2.0  # a stream is closed when nothing was received for this long
 NEVER_S = float("inf")
 HANDSHAKE_S = 1.0  # the time to connect, and then again for the greeting
 MISSES = 3  # after this many failed attempts to connect to a peer, its own stream to this node is used
 BACKOFF_S = (0.02, 0.2)  # pause between two attempts to connect: first, longest; with jitter
-_OF_LEADERS_AND_CANDIDATES = frozenset({"request_vote", "timeout_now", "append_entries", "snapshot_chunk"})
+_OF_LEADERS_AND_CANDIDATES = frozenset({"request_vote", "timeout_now", "append_entries", "snapshot_chunk", "part"})
 _TWIN = grpc.StatusCode.ALREADY_EXISTS  # the process whose stream is refused with this status must end
 _OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # connect at once each time, without gRPC's own backoff of seconds
     ("grpc.enable_retries", 0),
     ("grpc.enable_http_proxy", 0),
-    ("grpc.max_receive_message_length", 16 * 1024 * 1024),
+    ("grpc.max_receive_message_length", MAX_WHOLE_BYTES),
+    *FIXED_WINDOW,
 )
 
 Credentials = Callable[[], grpc.ChannelCredentials | None] | None
@@ -87,7 +91,8 @@ class HandshakeError(Exception):
 class PeerSendQueue:
     """Messages to be sent on one stream. `count` runs on the consensus thread, everything else on the event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, takes_parts: bool) -> None:
+        self.takes_parts = takes_parts  # as the peer's greeting says
         self._waiting: deque[tuple[raft_pb2.RaftMessage, int]] = deque()
         self._ready = asyncio.Event()
         self._is_silent = False  # nothing was sent for so long that a keepalive is due
@@ -186,6 +191,7 @@ class PeerHandshake:
     is_member: bool = False  # the peer has proved its membership, which holds while the stream lasts
     claim: NodeIdClaim | None = None  # the hold of the peer's process on its node id, once it is admitted
     question: int = 0  # the peer's last challenge, which this node echoes to prove that it lives (`raft.twins`)
+    assembler: MessageAssembler = field(default_factory=MessageAssembler)  # for the messages of this stream
 
 
 @dataclass(eq=False)
@@ -194,7 +200,7 @@ class InboundPeerStream:
 
     peer: int
     greeting: PeerHandshake
-    queue: PeerSendQueue = field(default_factory=PeerSendQueue)
+    queue: PeerSendQueue
     ending: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the stream
     ended: asyncio.Event = field(default_factory=asyncio.Event)  # set when no more messages of it are processed
 
@@ -306,7 +312,7 @@ class OutboundPeerStream:
         self._misses = 0
         if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
             log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
-        queue, silence = PeerSendQueue(), StreamIdleTimer()
+        queue, silence = PeerSendQueue(takes_parts=greeting.hello.takes_parts), StreamIdleTimer()
         self._transport.opened(self.peer, queue)
         try:
             await _first_of(queue.run(write, KEEPALIVE_S), read(), silence.watch())
@@ -361,9 +367,10 @@ class RaftTransport:
             queue = self._queues.get(peer)
             if queue is not None:
                 record = messages.encode(message)
-                size = record.ByteSize()
-                queue.count(size)
-                encoded.append((queue, record, size))
+                for part in split(record) if queue.takes_parts and record.ByteSize() > PART_BYTES else (record,):
+                    size = part.ByteSize()
+                    queue.count(size)
+                    encoded.append((queue, part, size))
         self._call(self._put, encoded)
 
     def has_room(self, peer: int) -> bool:
@@ -439,6 +446,7 @@ class RaftTransport:
             journal_ids=shown_journals(self.journal_ids()),
             start_id=self.start_id,
             address=self.address,
+            takes_parts=True,
         )
 
     @contextlib.contextmanager
@@ -547,7 +555,7 @@ class RaftTransport:
         if greeting.claim is None or not self.claims.holds(peer, greeting.claim):
             raise HandshakeError(f"another process is registered as node {peer}")
         greeting.question, greeting.claim.answered = batch.question, max(greeting.claim.answered, batch.answer)
-        if records := batch.messages:
+        if records := list(greeting.assembler.assemble(batch.messages)):
             self._inbox.deliver([ReceivedRaftMessage(peer, messages.decode(record)) for record in records])
             await self._inbox.room.wait()
 
@@ -569,7 +577,8 @@ class RaftTransport:
                     self._refused = str(error)
                 code = _TWIN if isinstance(error, TwinError) else grpc.StatusCode.FAILED_PRECONDITION
                 await context.abort(code, str(error))
-            await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting), context)
+            queue = PeerSendQueue(takes_parts=first.hello.takes_parts)
+            await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting, queue), context)
 
     async def _serve_admitted(self, inbound: InboundPeerStream, context: Any) -> None:
         previous_stream = self._inbound.get(inbound.peer)

@@ -337,7 +337,7 @@ class ChunksUnordered(RaftMachine):
     def _on_snapshot_progress(self, node: PeerNode, message: Message) -> None:
         sending = self._snapshot_senders.get(node)
         if sending is not None:
-            sending._awaiting, message = True, message | {"sequence": sending._sequence}
+            sending._awaited = message["sequence"]
         super()._on_snapshot_progress(node, message)
 
 

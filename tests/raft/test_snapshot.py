@@ -41,14 +41,18 @@ def test_a_frame_arrives_in_chunks(chunk_bytes: int, drop: float) -> None:
     assert SnapshotFrame.decode(snapshot) == FRAME
 
 
-def test_only_the_latest_answer_moves_on() -> None:
+def test_only_the_first_answer_since_the_latest_chunk_moves_on() -> None:
     sending = SnapshotSender(FRAME.encode(), 64)
     first = sending.next(None, 0.0)
     second = sending.next(None, 1.0)
-    assert not sending.is_answer(first.index, first.sequence)
     assert not sending.is_due(1.1, 0.5)
-    assert sending.is_answer(second.index, second.sequence)
+    assert sending.is_answer(first.index, first.sequence)
+    assert not sending.is_answer(first.index, first.sequence)
+    lost = sending.next(0, 1.2)
     assert not sending.is_answer(second.index, second.sequence)
+    question = sending.next(None, 2.0)
+    assert sending.is_answer(question.index, question.sequence)
+    assert not sending.is_answer(lost.index, lost.sequence)
 
 
 def test_a_damaged_chunk_is_dropped_and_a_damaged_whole_is_an_error() -> None:

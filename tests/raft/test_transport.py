@@ -118,6 +118,33 @@ async def test_a_name_whose_first_addresses_are_silent_is_reached_at_its_last(mo
         await until(lambda: PeerConnected(2) in one.events)
 
 
+async def test_a_name_whose_first_address_accepts_and_stays_silent_is_reached_at_its_next(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with ends(End(1), End(2)) as (one, two):
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            addresses = [silent.getsockname(), ("127.0.0.1", two.port)]
+            resolved = [dialing.ResolvedAddress(socket.AF_INET, address) for address in addresses]
+            monkeypatch.setattr(dialing, "_look_up", lambda _: resolved)
+            of_grpcio = "ipv4:" + ",".join(f"{host}:{port}" for host, port in addresses)  # it has its own resolver
+            is_grpcio = request.node.callspec.params["_library"] == "grpcio"
+            one.transport.set_voters({2: of_grpcio if is_grpcio else f"localhost:{two.port}"})
+            await until(lambda: PeerConnected(2) in one.events)
+
+
+async def test_large_messages_arrive_whole_and_in_order_both_ways() -> None:
+    large = {"type": "apply_command", "term": 0, "request_id": 1, "command": random.Random(1).randbytes(1 << 20)}
+    sent = [numbered(1), large, large, numbered(2)]
+    async with ends(End(1), End(9)) as (voter, observer):
+        observer.transport.set_voters({1: voter.address})
+        await until(lambda: PeerConnected(9) in voter.events and PeerConnected(1) in observer.events)
+        voter.transport.post([(9, message) for message in sent])
+        observer.transport.post([(1, message) for message in sent])
+        await until(lambda: len(voter.events) > len(sent) and len(observer.events) > len(sent))
+        assert voter.events[1:5] == [ReceivedRaftMessage(9, message) for message in sent]
+        assert observer.events[1:5] == [ReceivedRaftMessage(1, message) for message in sent]
+
+
 async def test_an_observer_is_reached_over_the_stream_that_it_dialed() -> None:
     async with ends(End(1), End(9)) as (voter, observer):
         observer.transport.set_voters({1: voter.address})
@@ -194,7 +221,7 @@ async def test_nothing_goes_to_a_peer_that_is_not_connected() -> None:
 
 async def test_a_full_queue_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "QUEUE_BYTES", 100)
-    queue = transport.PeerSendQueue()
+    queue = transport.PeerSendQueue(takes_parts=True)
     assert queue.has_room
     queue.count(100)
     assert not queue.has_room

@@ -174,6 +174,8 @@ class Network:
         """(from, to) that lose half of the packets."""
         self.losses: dict[tuple[str, str], float] = {}
         """The share of the packets that a way loses. Large frames pass packet by packet."""
+        self.rates: dict[tuple[str, str], float] = {}
+        """The bytes a second that each connection carries on a way."""
         self.narrow: set[tuple[str, str]] = set()
         """(from, to) that lose every packet above SEGMENT_BYTES."""
         self.dark: set[str] = set()
@@ -325,6 +327,8 @@ class Network:
     def _travel(self, end: End, number: int, frame: Any, *, may_be_lost: bool) -> None:
         arrival = self._scheduler.now + self.latency(end.host, end.peer.host)
         is_queued, arrival = end.arrival > arrival, max(arrival, end.arrival + 1e-6)
+        if self.rates and (rate := self.rates.get((end.host, end.peer.host))):
+            arrival += _size(frame) / rate
         if self.losses and arrival < inf and (share := self.losses.get((end.host, end.peer.host))):
             arrival = self._after_losses(end, _size(frame), share, arrival, is_queued=is_queued)
         end.arrival = arrival
@@ -521,7 +525,7 @@ class Network:
 
     def heal_all(self) -> None:
         """Open every link."""
-        for faults in (self.cuts, self.firewalls, self.lossy, self.losses, self.narrow, self.delays):
+        for faults in (self.cuts, self.firewalls, self.lossy, self.losses, self.rates, self.narrow, self.delays):
             faults.clear()
 
 

@@ -90,7 +90,7 @@ class Wire:
             return
         if frame[0] >= START:
             self._keepalive.has_sent_data = True
-        if self._at == now:
+        if self._at == now and not self._network.rates:  # a packet must not grow once its time is computed
             self._packet.append(frame)
         else:
             self._at = now
