@@ -41,6 +41,9 @@ FIRST_PAUSE_MS = 20  # the pause before a stream is opened again doubles from th
 LAST_PAUSE_MS = 1_000
 REOPEN_FIRST_MS = 10  # the same for one partition's session
 REOPEN_LAST_MS = 1_000
+KEEPALIVE_S = 2.0
+"""The longest pause between two requests. After 3 s the leader would ping, and on a slow link its ping would time out
+behind the batches that it has sent."""
 Call = Any  # grpc.aio.StreamStreamCall; its published types lack EOF
 CREDIT_STEP = 8
 """*Credit* is how many bytes the leader may send: hot credit for batches from its cache, and cold credit for those from
@@ -303,6 +306,7 @@ class ReplicaFetcher:
             self._connect(replica)
         writer = asyncio.create_task(self._write(call))
         writer.add_done_callback(self._writer_ended)
+        keepalive = asyncio.create_task(self._keep_alive())
         try:
             response: Any = first_response
             while response is not grpc.aio.EOF:
@@ -310,7 +314,13 @@ class ReplicaFetcher:
                 response = await call.read()
         finally:
             writer.cancel()
-            await asyncio.gather(writer, return_exceptions=True)
+            keepalive.cancel()
+            await asyncio.gather(writer, keepalive, return_exceptions=True)
+
+    async def _keep_alive(self) -> None:
+        while True:
+            await asyncio.sleep(KEEPALIVE_S)
+            self._changed.set()
 
     def _writer_ended(self, task: "asyncio.Task[None]") -> None:
         """Report programming errors. A broken stream is handled by the reader."""

@@ -1,6 +1,7 @@
 """The follower's side of a stream."""
 
 import random
+from itertools import pairwise
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,6 +12,8 @@ from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication import fetcher
 from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey
 from penstock.node.partitions.replication.fetcher import ReplicaFetcher
+from penstock.node.process.clock import loop_s
+from penstock.node.services.rpc.server import KEEPALIVE_TIME_MS
 from penstock.raft.addressee import wrong_addressee
 from penstock.storage import PartitionKey
 from tests import waiting
@@ -175,3 +178,32 @@ def test_when_a_stream_has_no_slot_left_another_one_begins(monkeypatch: pytest.M
         assert places == [(stream, slot) for stream in (1, 2, 3) for slot in (1, 2, 3)]
 
     SimWorld().run(scenario)
+
+
+def test_a_leader_has_no_reason_to_ping_while_a_large_message_is_on_its_way() -> None:
+    """The ping would wait behind that message, and time out. The follower, which gets bytes, sends none itself."""
+    heard_s: list[float] = []
+
+    async def replicate(_: Any, context: Any) -> None:
+        await context.read()
+        await context.write(pb.ReplicateResponse(welcome=pb.Welcome(cluster_id="c", node_id=1)))
+        while True:
+            heard_s.append(loop_s())
+            await context.read()
+
+    async def scenario(world: SimWorld) -> None:
+        codec = (pb.ReplicateRequest.FromString, pb.ReplicateResponse.SerializeToString)
+        method = grpc.stream_stream_rpc_method_handler(replicate, *codec)
+        await world.start(
+            grpc.method_handlers_generic_handler("penstock.internal.v1.ReplicationService", {"Replicate": method})
+        )
+        dependencies: Any = SimpleNamespace(
+            node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: world.channel()
+        )
+        link = ReplicaFetcher(dependencies, 1, random.Random(1), iter(range(1, 100)).__next__)
+        link.add_replica(Follower())  # type: ignore[arg-type]
+        await until(lambda: len(heard_s) == 4)
+        await link.close()
+
+    SimWorld().run(scenario)
+    assert max(later - earlier for earlier, later in pairwise(heard_s)) < 0.75 * KEEPALIVE_TIME_MS / 1000
