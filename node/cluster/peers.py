@@ -54,7 +54,7 @@ CHANNEL_OPTIONS = (
 )
 
 FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 9_000))
-"""Options for channels that send megabytes.
+"""Options for channels and servers that send megabytes.
 
 Their socket timeout is longer, because it also runs while a slow proxy keeps the TCP window closed. It must not be
 longer still: TCP doubles the pause between retransmissions, so after an outage a connection may stay idle for half of
@@ -67,7 +67,7 @@ three for each subscriber, and calls above the limit would wait silently. So the
 real limits are enforced at the ports for clients.
 """
 AT_PEER_LISTENER: ChannelOptions = (
-    *BETWEEN_NODES,
+    *FOR_RECORDS,
     *((name, MAX_STREAMS_BETWEEN_NODES) for name in ("grpc.max_concurrent_streams", *PENDING_CALLS)),
 )
 """Options for the server that other nodes call."""

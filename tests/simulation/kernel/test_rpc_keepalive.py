@@ -5,7 +5,8 @@ import math
 import grpc
 import pytest
 
-from penstock.node.cluster.peers import CHANNEL_OPTIONS, FOR_RECORDS
+from penstock.node.cluster.peers import AT_PEER_LISTENER, CHANNEL_OPTIONS, FOR_RECORDS
+from penstock.node.services.rpc.server import SERVER_OPTIONS
 from penstock.protocol.keepalive import keepalive_options, overridden
 from tests.simulation.kernel.contract_worlds import SimWorld
 from tests.simulation.kernel.loop import SimLoop
@@ -125,3 +126,16 @@ def test_a_channel_between_nodes_is_heard_again_soon_after_a_silence(overrides, 
         return idle.is_connected() and (connection.dialed.is_gone or not connection.dialed.is_retransmitting)
 
     assert idle.seconds_until(is_heard) < 5
+
+
+@pytest.mark.parametrize(("stalled_s", "lasts"), [(6, True), (10, False)])
+def test_the_port_for_nodes_bears_a_receiver_that_takes_nothing_for_some_seconds(stalled_s, lasts):
+    """So does a slow proxy, again and again while it passes on a large batch."""
+    idle = Idle({}, dict(overridden(SERVER_OPTIONS, AT_PEER_LISTENER)))
+    network, (connection,) = idle.world.network, idle.world.network._connections
+    network.cut("s", "c")
+    idle.seconds_until(lambda: connection.served.is_retransmitting)
+    idle.seconds_until(lambda: False, stalled_s)
+    network.heal_all()
+    idle.seconds_until(lambda: False, 10)
+    assert connection.served.is_open == lasts
