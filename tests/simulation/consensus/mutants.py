@@ -59,7 +59,7 @@ MUTANTS: tuple[Mutant, ...] = (
     _machine("machine._onTick (pre-vote)", broken.NoPreVote, "nodes stand at once", "mixed", 50),
     _machine("machine._on_request_pre_vote", broken.PreVoteAlways, "a living leader is disregarded", "storms", 50),
     _machine("machine._on_pre_vote_answer", broken.PreVotesNotCounted, "one answer is enough", "mixed", 100),
-    _machine("machine._on_request_vote", broken.VotesTwice, "two votes in a term", "storms", 100),
+    _machine("machine._on_request_vote", broken.VotesTwice, "two votes in a term", "storms", 300),
     _machine("machine._may_vote", broken.JoinedVotes, "a new journal votes at once (rule 27)", "disks", 100),
     _machine("machine._may_vote", broken.FormerJournalVotes, "a lost disk that is found votes (rule 27)", "disks", 600),
     _machine("machine._on_response_vote", broken.VotesNotVoters, "answers are counted, not voters", "five", 600),
