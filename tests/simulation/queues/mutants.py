@@ -108,7 +108,7 @@ MUTANTS = [
         "47",
         "a repeated DONE hears GONE while its original is not committed",
         (QueueCoordinatorCore, "submit", _gone_at_once),
-        first_seed=3,
+        first_seed=74,
     ),
     _mutant(
         "leases forgotten at loading",
@@ -216,7 +216,7 @@ MUTANTS = [
         "52",
         "delays end by a clock that is not trusted",
         (QueueCoordinatorCore, "_begin", "given.is_clock_trusted", "True"),
-        first_seed=35,
+        first_seed=75,
     ),
     _mutant(
         "counts forgotten",
@@ -243,7 +243,7 @@ MUTANTS = [
         "53",
         "all suspects that a worker held in their last delivery are given up",
         (Suspects, "on_lost", "together == 1", "True"),
-        first_seed=2_000,
+        first_seed=2_116,
     ),
     _mutant(
         "no topic, no letter",
@@ -256,14 +256,14 @@ MUTANTS = [
         "81",
         "a retried job is dropped if its record is deleted",
         (QueuePartition, "_is_stale", "entry.letter is None", "True"),
-        first_seed=2_000,
+        first_seed=2_007,
     ),
     _mutant(
         "letters forgotten at loading",
         "81",
         "a new coordinator does not know the letter of a retried job",
         _loaded_without(letter=None),
-        first_seed=2_000,
+        first_seed=2_015,
     ),
     _mutant(
         "sent early",
@@ -342,6 +342,6 @@ MUTANTS = [
             "if info is None or info.queue_id != queue_id:",
             "if not (queue_id := info and info.queue_id):",
         ),
-        first_seed=176,
+        first_seed=302,
     ),
 ]

@@ -3,9 +3,10 @@
 import asyncio
 from unittest import mock
 
+import grpc
 import pytest
 
-from penstock.node.partitions.repair import repairer
+from penstock.node.partitions.repair import copier, repairer
 from penstock.node.partitions.repair.copier import NO_COPY, NoCopyError
 from penstock.node.partitions.repair.repairer import LAST_PAUSE_MS, READER_WAIT_MS, Damage, Repairer
 from penstock.node.process.clock import loop_s
@@ -77,6 +78,45 @@ def test_rule_76_a_blocked_truncation_ends_the_pause_once_in_each_epoch(monkeypa
     assert in_virtual_time(scene()) == [0, 1, 0, 1]
 
 
+@pytest.mark.parametrize(("disk_s", "link_s", "is_repaired"), [(0, 45, True), (1_000, 0, False)])
+def test_a_slow_link_is_waited_for_but_a_disk_that_hangs_is_not(monkeypatch, disk_s, link_s, is_repaired) -> None:
+    """45 s is what a batch of the default maximum size takes at 200 kB a second."""
+    waits_s, answers = [], []
+
+    async def read_remote(_channel, request, timeout_s):
+        needed_s = disk_s if request.only_checks else disk_s + link_s
+        waits_s.append(min(needed_s, timeout_s))
+        await asyncio.sleep(waits_s[-1])
+        if needed_s > timeout_s:
+            raise grpc.aio.AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, grpc.aio.Metadata(), grpc.aio.Metadata())
+        return mock.Mock(batches=[])
+
+    async def asks(_self, _partition, _log, damaged, copying) -> bool:
+        answers.append(await copying._ask(2, 0, 10))
+        damaged.known = [] if answers[-1] else [DAMAGE]
+        damaged.reported.clear()
+        return bool(answers[-1])
+
+    monkeypatch.setattr(copier, "read_remote", read_remote)
+    monkeypatch.setattr(Repairer, "_round", asks)
+    monkeypatch.setattr(Repairer, "_channel_if_up", mock.Mock())
+
+    async def scene() -> None:
+        repairs = repairer_of(mock.Mock(high_watermark=DAMAGE.end, shell=mock.Mock(log=mock.Mock(key=KEY))))
+        repairs._replicas.unfit = ()
+        repairs._image().partition.return_value = mock.Mock(replicas=(2,), isr=(2,))
+        repairs.on_damage(ERROR)
+        await asyncio.sleep(90)
+        await repairs.close()
+
+    in_virtual_time(scene())
+    if is_repaired:
+        assert [bool(answer) for answer in answers] == [False, True]
+    else:
+        assert len(answers) > 2
+        assert max(waits_s) <= (repairer.TIMEOUT_MS + LAST_PAUSE_MS) / 1000
+
+
 @pytest.mark.parametrize(
     ("high_watermark", "expected"),
     [(6, [(0, 6, False), (6, 10, True)]), (4, [(0, 6, False), (6, 10, True)]), (7, [(0, 10, True)])],
@@ -87,7 +127,7 @@ async def test_committed_records_are_not_lost_because_the_uncommitted_end_of_the
     """The other replicas have the block up to offset 5."""
     error = DamagedBlockError(KEY, 0, 10, 1, "a wrong checksum")
     monkeypatch.setattr(repairer, "read_range", lambda *_: mock.Mock(batches=[], damage=error))
-    copier = mock.Mock(repair=mock.AsyncMock(side_effect=NoCopyError(6, 10, {2: NO_COPY, 3: NO_COPY}, None)))
+    copying = mock.Mock(repair=mock.AsyncMock(side_effect=NoCopyError(6, 10, {2: NO_COPY, 3: NO_COPY}, None)))
     partition, damaged = mock.Mock(high_watermark=high_watermark), repairer._DamagedLog(suspects={0: 10})
-    await repairer_of(partition)._step(partition, mock.Mock(key=KEY), damaged, copier, set())
+    await repairer_of(partition)._step(partition, mock.Mock(key=KEY), damaged, copying, set())
     assert [(each.start, each.end, each.is_lost) for each in damaged.known] == expected
