@@ -28,7 +28,7 @@ from penstock.storage.compaction import begin_at
 from penstock.storage.errors import AppendFailedError, StaleCompactionError
 from penstock.storage.layout import BatchHead, BatchRow, LogRow
 from penstock.storage.memtable import Memtable
-from penstock.storage.producer_rows import ProducerStateTable, state_before, write_producer
+from penstock.storage.producer_rows import ProducerStateTable, state_before
 from penstock.storage.producers import ProducerBatch, ProducerState, advance
 from penstock.storage.refusals import between_batches, check_cut
 from penstock.storage.repair import aborts_in
@@ -71,7 +71,7 @@ def append_batches(
             if header.transactional:
                 transactions, undo = _advance_transaction(added, producers, data, transactions, batch)
             else:
-                undo = _advance_producer(producers, data, batch)
+                undo = _advance_producer(added, producers, data, batch)
         rows.append((key, layout.pack_batch(key, batch, position, undo), payload))
         if leader_epoch != epoch:
             added.epochs.append((leader_epoch, base_offset, epoch))
@@ -89,10 +89,11 @@ def append_batches(
     return LogRow(row.key, data, state, position, rewritten_end, row.cuts, transactions), rows
 
 
-def _advance_producer(producers: ProducerStateTable, data: int, batch: LogBatch) -> bytes:
+def _advance_producer(added: Memtable, producers: ProducerStateTable, data: int, batch: LogBatch) -> bytes:
     """Add the batch to its producer's state. Return the undo data."""
     producer_id = batch.header.producer_id
     replaced = producers.get(data, producer_id)
+    added.new_producers += replaced is None
     state = advance(replaced, batch.header, batch.base_offset, batch.append_time_ms, batch.last_offset)
     producers.set(data, producer_id, state)
     return layout.pack_undo(replaced, state)
@@ -104,9 +105,9 @@ def _advance_transaction(
     """Add a transactional batch or a marker. Return the open transactions and the undo data."""
     transactions, first_offset = follow(added, transactions, batch)
     if not batch.header.control:
-        return transactions, _advance_producer(producers, data, batch)
+        return transactions, _advance_producer(added, producers, data, batch)
     replaced = producers.get(data, batch.header.producer_id)
-    _advance_producer(producers, data, batch)
+    _advance_producer(added, producers, data, batch)
     return transactions, layout.pack_marker_undo(replaced, first_offset)
 
 
@@ -338,7 +339,7 @@ def stage_seed(
         staged, data = discard_seed(state, staged, local), new_id()
         state.rows.put("garbage", layout.LOCAL.pack(data), layout.U64.pack(layout.GARBAGE_ALL))
     for producer_id, producer in write.producers:
-        write_producer(state.rows, data, producer_id, producer)
+        state.put_producer(data, producer_id, producer)
     return {**staged, local: StagedReplicaSeed(write.seed_id, write.portions + 1, data)}
 
 

@@ -184,12 +184,12 @@ class Committer:
         store.checkpoints.resume()
 
     def sweep(self) -> bool:
-        """Do a step of the work between commits: checkpoints, deleting, forgetting producers.
+        """Do a step of the work between commits: checkpoints, deleting, forgetting and counting producers.
 
         Return whether more can be done now. Raises as `commit`.
         """
         self._store.checkpoints.has_rested = False
-        steps = (self._delete, self._expire, self._store.checkpoints.step)
+        steps = (self._delete, self._expire, self._count_producers, self._store.checkpoints.step)
         return any([self._unless_full(step) for step in steps])  # noqa: C419  all of them run
 
     @property
@@ -218,6 +218,21 @@ class Committer:
             state.commit()
         self._sweeps.end(store.environment.now_ms())
         return bool(store.garbage)
+
+    def _count_producers(self) -> bool:
+        store, counts = self._store, self._store.producer_counts
+        if counts.uncounted_from is None or store.checkpoints.rests(self._sweeps):
+            return False
+        self._sweeps.begin(store.appended, store.environment.now_ms())
+        with StateStoreTransaction(store) as state:
+            if data_ids := counts.count_next(state.rows, counts.uncounted_from):
+                store.show_producer_counts(data_ids)
+            else:
+                counts.write_all(state.rows)
+                state.commit()
+                counts.uncounted_from = None
+        self._sweeps.end(store.environment.now_ms())
+        return counts.uncounted_from is not None
 
     def _expire(self) -> bool:
         before_ms = self._store.expiring_ms

@@ -54,10 +54,12 @@ class GarbageSweep:
         """Delete the rows of a data id (a log's key prefix). Return whether none is left."""
         first, beyond, rows = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1), self._state.rows
         for space in layout.LOG_DATABASES:
-            for _ in rows.pop(space, first, beyond):
+            for key, _ in rows.pop(space, first, beyond):
                 if self._left <= 0:
                     return False
                 self._left -= 1
+                if space == "producers":
+                    self._state.count_producer(data, key, -1)
         return self._left > 0
 
     def _delete_below(self, row: LogRow, below: int) -> bool:

@@ -3,7 +3,8 @@
 The state store is an LMDB database; its key spaces (named databases) are below. A log's row has a stable local id as
 its key. The keys of the log's data begin with `p`, the data id. Both ids are u32 from one counter. A reset gives the
 log a new data id. So it is fast, and the old data is deleted in the background.
-    store          name -> value       identity, format version, start ids, next local id, the journal's salt and cursor
+    store          name -> value       identity, format version, start ids, next local id, the journal's salt and
+                                       cursor, and the number of producers of each p (`producer_counts`)
     partitions     local id -> LogRow, and the last group of the journal that it includes
     blocks         p, base_offset -> BlockIndexEntry (`blocks`)
     inline         p, base_offset, position -> a piece of a block that is in no segment

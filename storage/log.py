@@ -24,6 +24,7 @@ from penstock.protocol.batch import NO_PRODUCER, NO_TIMESTAMP
 from penstock.storage.compaction import LogChunk, StoredBatchRow
 from penstock.storage.errors import DamagedStoreError, SegmentGoneError, SnapshotRevokedError, StorageError
 from penstock.storage.layout import EPOCH_KEY, LOCAL, NO_MAXIMUM, damaged, unpack_epoch, unpack_marker_undo, unseal
+from penstock.storage.producer_counts import PRODUCER_BYTES
 from penstock.storage.producer_rows import scan_producers, state_before
 from penstock.storage.producers import ProducerState
 from penstock.storage.refusals import check_read, dropped
@@ -69,19 +70,31 @@ def _repeated(read: Callable[P, T]) -> Callable[P, T]:
 class Log:
     """The log of a partition. `state` is the durable state, and is replaced as a whole after each commit."""
 
-    __slots__ = ("_snapshots", "is_cached", "key", "leader_mark", "local", "reserve_use", "state")
+    __slots__ = ("_snapshots", "is_cached", "key", "leader_mark", "local", "producer_count", "reserve_use", "state")
 
     def __init__(self, snapshots: LogSnapshotSource, key: PartitionKey, local: int, state: LogState) -> None:
         self._snapshots = snapshots
         self.key = key
         self.local = local  # the log's id within this store
         self.state = state
+        self.producer_count = 0
+        """How many producers and request ids it remembers. It is updated after each commit."""
         self.is_cached = True
         """Whether new blocks stay in the page cache. Any thread may set it. A follower without readers clears it."""
         self.reserve_use = ReserveUse.NONE
         """Any thread may set it. It is not stored."""
         self.leader_mark = 0
         """The offset that a follower must reach to be in sync, as last heard of. It is set like `reserve_use`."""
+
+    @property
+    def producer_bytes(self) -> int:
+        """The space of the producers and request ids that it remembers. They outlast their batches."""
+        return PRODUCER_BYTES * self.producer_count
+
+    @property
+    def stored_bytes(self) -> int:
+        """The space of its batches and producers, as the quota `stored_bytes` counts it."""
+        return self.state.size_bytes + self.producer_bytes
 
     @_repeated
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:

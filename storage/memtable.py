@@ -19,7 +19,7 @@ Abort = tuple[int, int]
 class Memtable:
     """The changes of one log since its row (its state) was last written to the LMDB database."""
 
-    __slots__ = ("aborts", "epochs", "local", "producers", "rows", "since", "size", "stored")
+    __slots__ = ("aborts", "epochs", "local", "new_producers", "producers", "rows", "since", "size", "stored")
 
     def __init__(self, local: int, stored: LogRow, since: int = 0) -> None:
         self.local = local
@@ -32,6 +32,8 @@ class Memtable:
         self.rows: list[BatchRow] = []
         self.epochs: list[Epoch] = []
         self.producers: dict[int, ProducerState | None] = {}
+        self.new_producers = 0
+        """How many of the producers the log did not know before."""
         self.aborts: dict[int, list[Abort]] = {}
         """The aborted transactions by producer id, in order."""
 
@@ -41,6 +43,7 @@ class Memtable:
         self.rows += later.rows
         self.epochs += later.epochs
         self.producers.update(later.producers)
+        self.new_producers += later.new_producers
         for producer_id, aborts in later.aborts.items():
             self.aborts.setdefault(producer_id, []).extend(aborts)
 
@@ -56,6 +59,7 @@ class Memtable:
         rest.size = self.size - copy.size
         rest.rows = self.rows[len(copy.rows) :]
         rest.epochs = self.epochs[len(copy.epochs) :]
+        rest.new_producers = self.new_producers - copy.new_producers
         copied_producers = copy.producers
         rest.producers = {
             key: state for key, state in self.producers.items() if copied_producers.get(key, ()) is not state

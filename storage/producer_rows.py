@@ -76,18 +76,18 @@ def scan_producers(
         yield layout.read_producer_key(key)[1], layout.unpack_producer(layout.unseal(key, row))
 
 
-def write_producer(rows: ChecksummedRows, data: int, producer_id: int, state: ProducerState | None) -> None:
-    """Store what a log knows about a producer. A state of None deletes it."""
+def write_producer(rows: ChecksummedRows, data: int, producer_id: int, state: ProducerState | None) -> int:
+    """Store what a log knows about a producer, and return by how many the producers have grown. None deletes it."""
     key = layout.producer_key(data, producer_id)
     if state is None:
-        rows.delete("producers", key)
         rows.delete("known", key)
-        return
+        return -1 if rows.delete("producers", key) else 0
     old_row = rows.txn.replace(key, layout.seal(key, layout.pack_producer(state)), db=rows.databases["producers"])
     if old_row is None:
         rows.put("known", key, b"")
     if old_row is None or layout.unpack_producer(layout.unseal(key, old_row)).timestamp_ms > state.timestamp_ms:
         rows.put("expiry", layout.expiry_key(state.timestamp_ms, data, producer_id), b"")
+    return 1 if old_row is None else 0
 
 
 def take_expired(rows: ChecksummedRows, after: bytes, before_ms: int, max_rows: int) -> list[bytes]:

@@ -53,9 +53,9 @@ class ChecksummedRows:
         """Write a row."""
         self.txn.put(key, seal(key, body), db=self.databases[space])
 
-    def delete(self, space: str, key: bytes) -> None:
-        """Delete a row if it exists."""
-        self.txn.delete(key, db=self.databases[space])
+    def delete(self, space: str, key: bytes) -> bool:
+        """Delete a row if it exists, and return whether it did."""
+        return bool(self.txn.delete(key, db=self.databases[space]))
 
     def scan(self, space: str, first: bytes) -> Iterator[tuple[bytes, memoryview]]:
         """Yield keys and unchecked rows in order, from `first` on, while they have its 4-byte prefix (a log's id).
@@ -90,9 +90,14 @@ class ChecksummedRows:
                 yield key, cursor.value()
                 count, before = count + 1, key
                 has_row = self._following(space, cursor, key)
-        expected = self.txn.stat(self.databases[space])["entries"]
+        expected = self.count(space)
         if count != expected:
             raise damaged(f"{space} has {count} rows instead of {expected}")
+
+    def count(self, space: str) -> int:
+        """Return the number of rows of a space, as LMDB has noted it."""
+        entries: int = self.txn.stat(self.databases[space])["entries"]
+        return entries
 
     def keys_from(self, space: str, first: bytes) -> Iterator[bytes]:
         """Yield all keys of a space from `first` on."""

@@ -10,6 +10,7 @@ earlier groups freed.
 
 import errno
 import os
+from collections import Counter
 from collections.abc import Callable
 from functools import cached_property
 from itertools import chain, pairwise
@@ -26,6 +27,7 @@ from penstock.storage.errors import CommitFailedError, SegmentGoneError, StoreFu
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import write_producer
+from penstock.storage.producers import ProducerState
 from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
 from penstock.storage.snapshots import LogBatchReader, damage_of
 from penstock.storage.store_state import InMemoryStoreState
@@ -44,6 +46,7 @@ class StateStoreTransaction:
         """The replacement of each log's memtable, by data id."""
         self.garbage: dict[int, int | None] = {}
         """The changes of `Store.garbage`, by data id. None means that nothing is left to delete."""
+        self._producer_changes = Counter[int]()  # by data id
         self._store = store
         self._txn: Any = None
 
@@ -109,10 +112,20 @@ class StateStoreTransaction:
         for epoch, start_offset, previous_epoch in memtable.epochs:
             rows.put("epochs", layout.EPOCH_KEY.pack(data, epoch), layout.pack_epoch(start_offset, previous_epoch))
         for producer_id, state in memtable.producers.items():
-            write_producer(rows, data, producer_id, state)
+            self.put_producer(data, producer_id, state)
         for producer_id, aborts in memtable.aborts.items():
             for marker, first in aborts:
                 put_aborted(rows, data, producer_id, marker, first)
+
+    def put_producer(self, data: int, producer_id: int, state: ProducerState | None) -> None:
+        """Store what a log knows about a producer. A state of None deletes it."""
+        if change := write_producer(self.rows, data, producer_id, state):
+            self.count_producer(data, layout.producer_key(data, producer_id), change)
+
+    def count_producer(self, data: int, key: bytes, change: int) -> None:
+        """Note that a row of `producers` was created (1) or deleted (-1)."""
+        if self._store.producer_counts.includes(key):
+            self._producer_changes[data] += change
 
     def put_log(self, local: int, row: LogRow, stored: LogRow | None, group: int) -> None:
         """Store a log's row in place of `stored`. It includes the journal up to the number `group`."""
@@ -166,6 +179,7 @@ class StateStoreTransaction:
         """Commit durably, then update the store's memory. `publish` does the caller's part of that."""
         store, rows = self._store, self.rows
         self.blocks.flush()
+        store.producer_counts.write(rows, self._producer_changes)
         needed = self._first_needed()
         cursor = store.journal.cursor(needed)
         rows.put("store", b"journal", cursor.pack())
@@ -175,6 +189,8 @@ class StateStoreTransaction:
             with fatal_on_error():
                 store.apply(self.memtables, self.garbage, self.blocks.changed)
                 publish()
+                store.producer_counts.apply(self._producer_changes)
+                store.show_producer_counts({*self.memtables, *self._producer_changes})
         with fatal_on_error():
             store.journal.release(cursor)
             store.environment.after_commit()

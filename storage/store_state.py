@@ -9,7 +9,7 @@ The numbered rules are those of docs/internals/replication-rules.md.
 """
 
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from penstock.storage import layout
 from penstock.storage.block_index import SegmentKey, SegmentRow, SegmentTable, read_segment_rows
@@ -19,6 +19,7 @@ from penstock.storage.journal import JournalCursor, WriteAheadJournal
 from penstock.storage.layout import START_ID_BYTES, LogRow
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
+from penstock.storage.producer_counts import StoredProducerCounts
 from penstock.storage.producers import ProducerState
 from penstock.storage.rows import ChecksummedRows
 from penstock.storage.snapshots import LiveLogSnapshotSource
@@ -96,6 +97,8 @@ class InMemoryStoreState:
             for key, body in rows.all("garbage"):
                 self.garbage[layout.LOCAL.unpack(key)[0]] = layout.U64.unpack(body)[0]
             self.segments.update(read_segment_rows(rows))
+            self.producer_counts = StoredProducerCounts(rows)
+            self.show_producer_counts(self.locals)
             salt, cursor = rows.get("store", b"salt"), rows.get("store", b"journal")
         if salt is None or cursor is None:
             raise layout.damaged("its identity is incomplete")
@@ -157,6 +160,13 @@ class InMemoryStoreState:
             else:
                 self.garbage[data] = below
         self.segments.update(segments)
+
+    def show_producer_counts(self, data_ids: Iterable[int]) -> None:
+        """Update `Log.producer_count` of the logs that have these data ids."""
+        for data in data_ids:
+            if (local := self.locals.get(data)) is not None:
+                memtable, log = self.memtables.get(data), self._logs[self._rows[local].key]
+                log.producer_count = self.producer_counts.by_data[data] + (memtable.new_producers if memtable else 0)
 
     def note_growth(self, memtable: Memtable) -> None:
         """Note that a memtable has grown. If it is large now, it is listed for a checkpoint."""

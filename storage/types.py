@@ -24,7 +24,7 @@ class ReserveUse(IntEnum):
     MARKERS = 1
     """The markers that end transactions."""
     REPLICATION = 2
-    """The batches that a leader has taken already, because markers come after them. They get only a part of it."""
+    """The batches that a leader has taken: dead letters, and those before markers. They get only a part of it."""
     ALL = 3
     """For internal topics."""
 

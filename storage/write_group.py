@@ -32,7 +32,7 @@ from penstock.storage.errors import (
 from penstock.storage.layout import GARBAGE_ALL, BatchRow, LogRow
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
-from penstock.storage.producer_rows import Identity, ProducerStateTable, list_again, take_expired, write_producer
+from penstock.storage.producer_rows import Identity, ProducerStateTable, list_again, take_expired
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
 from penstock.storage.snapshots import LogBatchReader, damage_of
 from penstock.storage.state_transaction import StateStoreTransaction
@@ -96,7 +96,7 @@ class WriteGroup:
         self._former = store.rows()  # the rows before this group, by local id
         self._logs: dict[int, LogRow] = {}  # the rows that this group has changed; by local id, as are the next four
         self._batches: dict[int, list[BatchRow]] = {}
-        self._added: dict[int, Memtable] = {}  # new epochs and aborts
+        self._added: dict[int, Memtable] = {}  # new epochs and aborts, and the number of new producers
         self._trimmed: set[int] = set()  # logs whose first batch has moved
         self._stored: dict[
             int, LogRow | None
@@ -165,7 +165,7 @@ class WriteGroup:
         data_ids = {row.data for row in rows.values()}
         for (data, producer_id), producer in self._producers.changed.items():
             if data in data_ids:
-                write_producer(state.rows, data, producer_id, producer)
+                state.put_producer(data, producer_id, producer)
         if self._next_id != store.next_id:
             state.rows.put("store", b"next_id", layout.LOCAL.pack(self._next_id))
         if self._starts is not None:
@@ -197,6 +197,7 @@ class WriteGroup:
             journaled[row.data] = memtable
             if local in self._added:
                 memtable.extend(self._added[local])
+                store.show_producer_counts([row.data])
             if local in batches:
                 size = row.end_position - committed_rows[local].end_position
                 memtable.rows += batches[local]
@@ -406,7 +407,7 @@ class WriteGroup:
         staged = {seed.data for seed in self._staged.values()}
         for data, producer_id in dict.fromkeys([*expired_entries, *self._pending_producers(before_ms)]):
             if data in staged:  # a staged producer never writes, so its time in `expiry` is exact
-                write_producer(rows, data, producer_id, None)
+                self._state.put_producer(data, producer_id, None)
                 continue
             local = local_by_data.get(data) or self._store.locals.get(data)
             row = None if local is None else self._logs.get(local) or self._former.get(local)
@@ -420,7 +421,7 @@ class WriteGroup:
             if (data, producer_id) in self._producers.changed or (memtable and producer_id in memtable.producers):
                 self._to_state_store(local)  # otherwise a replay would bring it back
             self._producers.set(data, producer_id, None)
-            write_producer(rows, data, producer_id, None)
+            self._state.put_producer(data, producer_id, None)
             self._has_expired = True
 
     def _pending_producers(self, before_ms: int) -> Iterator[Identity]:

@@ -17,6 +17,7 @@ from benchmarks.common.procfs import usage
 from penstock.client import Admin, Producer
 from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
+from penstock.storage.disk_space import OVERHEAD
 from penstock.storage.layout import DATABASES
 
 AT_ONCE, VALUE = 1_000, bytes(100)
@@ -27,12 +28,14 @@ def nodes_cpu_s(cluster: DevCluster) -> float:
     return sum(usage(process.pid).cpu_s for process in map(cluster.process, cluster.node_ids) if process is not None)
 
 
-def id_bytes(cluster: DevCluster) -> int:
-    """Return the size of the pages in which a stopped node remembers producers."""
+def id_bytes(cluster: DevCluster) -> float:
+    """Return how much of a stopped node's capacity each id in its state store takes. The latest are in its journal."""
     with lmdb.open(str(cluster.data_dir(1) / "store"), readonly=True, lock=False, max_dbs=len(DATABASES)) as store:
         databases = [store.open_db(name, create=False) for name in (b"producers", b"known", b"expiry")]
         with store.begin() as txn:
-            return sum(one["psize"] * (one["branch_pages"] + one["leaf_pages"]) for one in map(txn.stat, databases))
+            stats = [txn.stat(database) for database in databases]
+    size_bytes = sum(one["psize"] * (one["branch_pages"] + one["leaf_pages"]) for one in stats)
+    return float(OVERHEAD * size_bytes / max(1, stats[0]["entries"]))
 
 
 async def send(cluster: DevCluster, records: int, what: str) -> None:
@@ -68,7 +71,7 @@ def main() -> None:
         print(f"a node has {usage(cluster.process(1).pid).rss_anon >> 20} MiB of memory")  # type: ignore[union-attr]  # it runs
         asyncio.run(send(cluster, arguments.records // 10, "repeats"))
         cluster.stop()
-        print(f"each replica keeps {id_bytes(cluster) / arguments.records:.0f} bytes for an id")
+        print(f"each replica keeps {id_bytes(cluster):.0f} bytes for an id")
 
 
 if __name__ == "__main__":

@@ -692,6 +692,7 @@ def check_log(log: Log, model: ModelLog) -> None:
     assert {producer: log.producer(producer) for producer in PRODUCERS} == {
         producer: model.producers().get(producer) for producer in PRODUCERS
     }
+    assert log.producer_count == sum(log.producer(producer) is not None for producer in PRODUCERS)
     check_transactions(log, model)
     latest = {b.header.max_timestamp_ms for b in model.batches[-2:]}
     for timestamp in {-60, 0, 120, 399, 401, *latest}:

@@ -118,6 +118,11 @@ class MemoryLog(Log):
         self.reserve_use, self.leader_mark = ReserveUse.NONE, 0
         self.row: Row | None = row  # None: dropped, or the store is closed
 
+    @property
+    def producer_count(self) -> int:  # type: ignore[override]
+        """See Log."""
+        return 0 if self.row is None else len(self.row.producers)
+
     def put(self, row: Row) -> None:
         """A commit made this of the log."""
         self.row = row
@@ -328,7 +333,7 @@ class MemoryRoom(DiskSpaceGuard):
 
     def reserve_budget(self) -> ReserveBudget:
         """It has no end until the world says so."""
-        return ReserveBudget(1 << 30 if self.has_reserve else 0)
+        return ReserveBudget(1 << 30 if self.has_reserve else 0, 1 << 20)
 
     @property
     def state(self) -> DiskSpaceState:  # type: ignore[override]
