@@ -119,6 +119,7 @@ class WiredNode:
             unused,
             _fail,
             store_is_full=lambda: False,
+            letter_reserve=unused,
             registrar=unused,
             tiers=None,
             repairer=unused,

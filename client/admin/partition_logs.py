@@ -113,6 +113,7 @@ def _described(node_id: int, info: pb.LogInfo, names: Mapping[bytes, str]) -> Lo
         kept_for=info.kept_for,
         tier_bytes=info.tier_bytes,
         total_bytes=info.total_bytes if info.HasField("total_bytes") else info.size_bytes + info.tier_bytes,
+        producer_bytes=info.producer_bytes,
     )
 
 

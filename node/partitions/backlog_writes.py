@@ -17,17 +17,24 @@ _DEAD_LETTER_HEADERS = (
     b"__connect.errors.topic",
     b"__streams.errors.topic",
 )
-# client/celery/names.py makes these names, and client/celery/messages.py the JSON.
-_CELERY_CONTROL_TOPIC = re.compile(r"[^.]+\.(bindings|replies|revocations|broadcast\..+)")
-_CELERY_TASK_TOPIC = re.compile(r"[^.]+\.(tasks|delayed)(-high\d+|-low\d+)?\..+")
+# In client/celery, `names` makes these names, and `messages`, `bindings` and `revoked` the records.
+_KOMBU_MESSAGE = re.compile(rb'"delivery_info": \{')
 _SENT_BY_TASK = re.compile(rb'"retries": [1-9]|"parent_id": "')
 """A retry, or a task that another one has sent, such as the next of a chain."""
+_BINDING = re.compile(rb'"\].{1,2}bound', re.DOTALL)
+"""The end of its key, the framing of the record, and its value."""
+_REVOCATION = re.compile(rb'\[\d+,"[^"]*\.pidbox",\[')
+_CELERY_WRITES = (
+    (re.compile(r"[^.]+\.(tasks|delayed)(-high\d+|-low\d+)?\..+"), (_KOMBU_MESSAGE, _SENT_BY_TASK)),
+    (re.compile(r"[^.]+\.(replies|broadcast\..+)"), (_KOMBU_MESSAGE,)),
+    (re.compile(r"[^.]+\.bindings"), (_BINDING,)),
+    (re.compile(r"[^.]+\.revocations"), (_REVOCATION,)),
+)
+"""The names of Celery's topics, each with what a batch must contain. Other programs may use these names too."""
 
 
 def works_off_backlog(topic: str, payload: bytes) -> bool:
     """Return whether a batch has a dead letter, or something that a worker of Celery must write to go on."""
-    if _CELERY_CONTROL_TOPIC.fullmatch(topic):
-        return True
     try:
         if is_kafka(payload):
             data = kafka_data(payload, MAX_BATCH_BYTES)
@@ -35,6 +42,6 @@ def works_off_backlog(topic: str, payload: bytes) -> bool:
             data = record_set_data(record_batch_of(payload), MAX_BATCH_BYTES)
     except InvalidBatchError:
         return False
-    if _CELERY_TASK_TOPIC.fullmatch(topic) and _SENT_BY_TASK.search(data):
+    if any(name.fullmatch(topic) and all(sign.search(data) for sign in signs) for name, signs in _CELERY_WRITES):
         return True
     return any(name in data for name in _DEAD_LETTER_HEADERS)

@@ -18,6 +18,7 @@ from itertools import islice
 from time import perf_counter
 from typing import Protocol, TypeVar
 
+from penstock.node.partitions.allowances import Charge, DeadLetterReserve
 from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.node.partitions.follower_reads import FollowerReader
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
@@ -28,13 +29,14 @@ from penstock.node.partitions.replication.shell import ReplicaDependencies, Repl
 from penstock.node.partitions.requests import (
     AppendRequest,
     AppendResult,
+    DeadLetterAppend,
     Done,
     OffsetWaitQueue,
     PartitionReadRequest,
     PendingAppend,
     TimestampAndOffset,
 )
-from penstock.node.partitions.stored_bytes import ReachedQuota
+from penstock.node.partitions.stored_bytes import OverdraftShare, ReachedQuota
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.partitions.transactions import has_transactions, visible
@@ -59,7 +61,7 @@ from penstock.storage import (
     StoreFullError,
     TransactionEnd,
 )
-from penstock.storage.layout import NO_MAXIMUM
+from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM
 from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRefusal
 from penstock.v1 import common_pb2
 from penstock.v1.common_pb2 import ACKS_ALL
@@ -100,6 +102,7 @@ class PartitionDependencies(ReplicaDependencies[ReplicaShell], Protocol):
 
     tiers: TierPort | None
     reached_quotas: Mapping[bytes, ReachedQuota]
+    letter_reserve: DeadLetterReserve
 
 
 class Partition:
@@ -581,15 +584,19 @@ class Partition:
         if type(verdict) is DuplicateBatch:  # rule 14: a retry succeeds even if `expected_offset` is past
             self._answer_duplicate(request, verdict, done)
             return
-        self._check_open(core)
+        charge = self._reserve_for_letters(core, len(payload)) if type(request) is DeadLetterAppend else None
+        self._check_open(core, uses_reserve=charge is not None)
         if header.transactional or self.participant.is_used:
             self.participant.check(header)
         # This comes before the sequence, so that the batches behind a refused one are told the same reason.
-        if self.key.topic_id in self._dependencies.reached_quotas and verdict is not SequenceRefusal.FENCED:
-            self._dependencies.reached_quotas[self.key.topic_id].check(request, self.name)
+        quotas = self._dependencies.reached_quotas
+        if self.key.topic_id in quotas and verdict is not SequenceRefusal.FENCED and charge is None:
+            charge = quotas[self.key.topic_id].check(request, self.name, _replicas_of(core))
         if type(verdict) is SequenceRefusal:
             raise self._out_of_sequence(header, verdict)
         self._check_offset_and_room(expected_offset)
+        if charge is not None:
+            charge(BATCH_ROW_BYTES + len(payload))
         base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, timestamp_type)
         open_txn = self.participant.on_batch(header, base, is_named=is_named) if header.transactional else None
         item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), open_txn, deadline_ms))
@@ -646,26 +653,39 @@ class Partition:
         item = PendingAppend(base, epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter())
         self._in_sync.add_waiter(end, deadline_ms, item)
 
-    def _check_open(self, core: ReplicaCore, *, is_marker: bool = False) -> None:
+    def _reserve_for_letters(self, core: ReplicaCore, size_bytes: int) -> Charge | None:
+        """Return the charge for a queue's dead letters if they need the reserve and may use it (rule 124)."""
+        log, node = self.shell.log, self._dependencies
+        if node.store_is_full():
+            uses_reserve = log is not None and log.reserve_use is ReserveUse.REPLICATION
+        else:
+            uses_reserve = bool(self._full_followers(core))
+        return node.letter_reserve.admit(self.key.topic_id, size_bytes) if uses_reserve else None
+
+    def _full_followers(self, core: ReplicaCore) -> list[int]:
+        view = core.view
+        return [] if view is None else sorted((view.full & view.isr) - self._own)
+
+    def _check_open(self, core: ReplicaCore, *, uses_reserve: bool = False) -> None:
         """Refuse an append that the store or the replicas would not take."""
         # Refuse before the batch gets an offset. If it failed after being sent to followers, this leader would resign.
         if self._dependencies.store_is_full() or (core.view is not None and core.view.full):
-            self._check_reserve(core, is_marker=is_marker)
+            self._check_reserve(core, uses_reserve=uses_reserve)
         refusal = core.append_refusal()
         if refusal is not None:
             raise PenstockError(_REFUSALS[refusal], f"partition {self.name}: {refusal.value}")
 
-    def _check_reserve(self, core: ReplicaCore, *, is_marker: bool) -> None:
-        """While a member of the ISR is full, refuse all but markers and the appends of internal topics (rule 124)."""
-        view, log, node = core.view, self.shell.log, self._dependencies
+    def _check_reserve(self, core: ReplicaCore, *, uses_reserve: bool) -> None:
+        """While a member of the ISR is full, refuse all but what the reserve is for (rule 124)."""
+        log, node = self.shell.log, self._dependencies
         is_full = node.store_is_full()
-        if is_marker or (log is not None and log.reserve_use is ReserveUse.ALL):
+        if uses_reserve or (log is not None and log.reserve_use is ReserveUse.ALL):
             if is_full and not node.store_has_reserve():
                 text = f"partition {self.name}: the node's store is full, and its reserve is used up; make room"
                 raise PenstockError(Reason.STORE_FULL, text)
         elif is_full:
             raise PenstockError(Reason.STORE_FULL, f"partition {self.name}: {Reason.STORE_FULL.text}")
-        elif view is not None and (full := sorted((view.full & view.isr) - self._own)):
+        elif full := self._full_followers(core):
             text = f"partition {self.name}: the stores of its in-sync replicas {full} are full; reads continue"
             raise PenstockError(Reason.STORE_FULL, text)
 
@@ -777,10 +797,16 @@ class Partition:
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
         """Append a commit or abort marker, and return its offset. Raises PenstockError if no append is possible."""
         core, now_ms = self.shell.leading(), wall_ms()
-        self._check_open(core, is_marker=True)
+        self._check_open(core, uses_reserve=True)
         batch = marker(*transaction, committed=committed, now_ms=now_ms)
-        created = common_pb2.TIMESTAMP_TYPE_CREATE
-        return self._append(core, header_of(batch), batch.SerializeToString(), now_ms, created).base_offset
+        payload, created = batch.SerializeToString(), common_pb2.TIMESTAMP_TYPE_CREATE
+        quota = self._dependencies.reached_quotas.get(self.key.topic_id)
+        # A producer whose batches are refused can abort without end. No reader and no backup waits for those markers.
+        if quota is not None and not committed and self.participant.open_of(transaction.producer_id) is None:
+            charge = quota.admit(OverdraftShare.EMPTY_ABORT, self.name, _replicas_of(core))
+            if charge is not None:
+                charge(BATCH_ROW_BYTES + len(payload))
+        return self._append(core, header_of(batch), payload, now_ms, created).base_offset
 
     def producer_epoch(self, producer_id: int) -> int | None:
         """Return the epoch of a producer, as the log has it."""
@@ -951,6 +977,10 @@ class Partition:
         written, lost = self._local.drain(durable)
         self._succeed(committed + written)
         self._fail(uncommitted + lost, reason, text)
+
+
+def _replicas_of(core: ReplicaCore) -> tuple[int, ...]:
+    return () if core.view is None else core.view.replicas
 
 
 def _load_producer(shell: ReplicaShell, producer_id: int) -> ProducerState | None:

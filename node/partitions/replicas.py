@@ -23,6 +23,7 @@ from typing import Protocol, TypeVar
 import grpc
 
 from penstock.node.partitions import Partition
+from penstock.node.partitions.allowances import DeadLetterReserve
 from penstock.node.partitions.partition import TierPort
 from penstock.node.partitions.replication.events import IsrProposal, LeaderAndIsr, ReplicaSessionKey
 from penstock.node.partitions.replication.fetcher import ReplicaFetcherManager
@@ -35,6 +36,7 @@ from penstock.node.partitions.transaction_ports import TransactionRegistrar
 from penstock.node.process.counters import NodeCounters
 from penstock.node.process.threads import Work, in_thread
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
+from penstock.raft.metadata.isr import is_full
 from penstock.storage import (
     ActIn,
     Append,
@@ -139,6 +141,7 @@ class ReplicaManagerDependencies:
     """Returns the repairer, which is made after the replicas."""
     is_leader_whole: Callable[[PartitionKey, int], bool]
     """Whether the leader has shown that it can read what this follower has from an offset on. Asks it if not."""
+    letter_reserve: DeadLetterReserve
     store_has_reserve: Callable[[], bool] = lambda: False
     """Whether the store is full, but takes markers and the appends of internal topics."""
 
@@ -172,6 +175,7 @@ class ReplicaManager:
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
         self.submit = submit
         self.store_is_full, self.store_has_reserve = dependencies.store_is_full, dependencies.store_has_reserve
+        self.letter_reserve = dependencies.letter_reserve
         self._full: frozenset[int] = frozenset()  # the nodes that are full but have a reserve, as replicas were told
         self.registrar, self.tiers = dependencies.registrar, dependencies.tiers
         self.counters = NodeCounters()
@@ -291,6 +295,8 @@ class ReplicaManager:
             self._to_create.clear()
             self._fetcher.restart()  # rule 7: streams belong to one registration
         were_full, self._full = self._full, frozenset(one.node_id for one in image.nodes.values() if one.has_reserve)
+        if not all(is_full(image.nodes, node_id) for node_id in were_full):
+            self.letter_reserve.renew()
         for topic_id, topic in image.topics.items():
             if self._acted.get(topic_id) is not topic or were_full != self._full:
                 self._acted[topic_id] = topic

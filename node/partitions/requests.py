@@ -36,7 +36,7 @@ class AppendRequest(NamedTuple):
 
 
 class DeadLetterAppend(AppendRequest):
-    """A batch of a queue's dead letters. A quota refuses it only at its hard limit, so that jobs can be finished."""
+    """A batch of a queue's dead letters. It may pass a quota and use a full store's reserve, so that jobs can end."""
 
     __slots__ = ()
 

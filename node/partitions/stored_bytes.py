@@ -3,16 +3,22 @@
 Each replica of a partition counts once. The copies that a move adds do not count until it is complete, and logs that
 have moved away do not count, because a team cannot help either. A replica that is not in sync, as on a node that is
 down or has a new disk, counts with the size of the first one that is: it will have that size when it has caught up.
+
+At the quota, the writes that work off a backlog go on. From the hard limit on, and while the store of a replica is
+nearly full, they get only a small allowance.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum
+from itertools import product
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import columns_pb2
+from penstock.node.partitions.allowances import Charge, SharedAllowance, first_short_of_room, is_short_of_room
 from penstock.node.partitions.backlog_writes import works_off_backlog
 from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend
 from penstock.protocol.batch import BatchHeader, InvalidBatchError
@@ -27,11 +33,16 @@ from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 from penstock.raft.metadata.prefix_usage import measured_usages
 from penstock.storage import Log, PartitionKey
+from penstock.storage.disk_space import DiskSpaceGuard
 
 MEASURE_INTERVAL_MS = 900
 """The logs are measured for the first heartbeat after this time, or after a change of topics, nodes or quotas."""
 MAX_REMEMBERED_BATCHES = 1_000
 """The most refused batches of one topic that are recognized without reading them."""
+OVERDRAFT_BYTES = 4 * 2**20
+"""The allowance that all prefixes share at a leader. It is small, because a follower's store may be."""
+OVERDRAFT_PERCENT = 2
+"""It is at most this much of the leader's own capacity."""
 
 
 class _CountedTopic(NamedTuple):
@@ -87,8 +98,43 @@ class StoredBytesMeter:
         sums, log_of = Counter[str](), self._log_of
         for _, prefix, logs in self._counted.values():
             if prefix is not None and logs:
-                sums[prefix] += sum([copies * log.state.size_bytes for key, copies in logs if (log := log_of(key))])
+                sums[prefix] += sum([copies * log.stored_bytes for key, copies in logs if (log := log_of(key))])
         return dict(+sums)
+
+
+class OverdraftShare(Enum):
+    """The writes of a prefix that are counted apart, so that one kind cannot keep the others out."""
+
+    CLIENT = "tombstones, dead letters of consumers, and the messages of Celery's workers"
+    QUEUE = "dead letters of queues"
+    EMPTY_ABORT = "markers of aborted transactions that have no record in the partition"
+
+
+class QuotaOverdraft:
+    """What one node takes of the writes that work off backlogs at the hard limit, or for a nearly full store."""
+
+    def __init__(self, node_id: int, room: DiskSpaceGuard, image: Callable[[], MetadataImage]) -> None:
+        self._node_id, self._room, self._image = node_id, room, image
+        self._allowance = SharedAllowance()
+
+    def why_needed(self, usage: QuotaUsage, replicas: Iterable[int]) -> str:
+        """Return why a partition gets such writes only from the allowance, or "" if it gets all."""
+        if usage.is_at_hard_limit:
+            return f"that is beyond its hard limit of {usage.hard_limit}"
+        node_id = first_short_of_room(self._node_id, self._room, self._image().nodes, replicas)
+        return "" if node_id is None else f"the store of broker {node_id} is nearly full"
+
+    def admit(self, usage: QuotaUsage, share: OverdraftShare) -> Charge | None:
+        """Return how to count the next batch, or None if the share is used up."""
+        size_bytes = min(OVERDRAFT_BYTES, self._room.figures.capacity * OVERDRAFT_PERCENT // 100)
+        return self._allowance.admit((usage.prefix, share), usage.used or 0, size_bytes)
+
+    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
+        """Renew the allowance of prefixes that are within their quota, and all if a store has room again."""
+        if new.nodes is not old.nodes and _short_of_room(old) - _short_of_room(new):
+            self._allowance.keep_only(())
+        elif new.prefix_quotas is not old.prefix_quotas:
+            self._allowance.keep_only(set(product(_reached_usages(new), OverdraftShare)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,39 +143,63 @@ class ReachedQuota:
 
     usage: QuotaUsage
     takes_tombstones: bool
-    topic: str = ""
+    topic: str
+    overdraft: QuotaOverdraft
     _refused: set[int] = field(default_factory=set, compare=False)
-    """The hashes of refused batches. Producers send them again and again, and they are read once."""
+    """The hashes of batches that work off no backlog. Producers send them again and again, and they are read once."""
 
-    def check(self, request: AppendRequest, partition_name: str) -> None:
-        """Raise STORE_FULL, unless the batch works off a backlog, or has only tombstones for a compacted topic."""
-        if (batch := hash(request.payload)) not in self._refused:
-            if self._takes(request):
-                return
-            if len(self._refused) >= MAX_REMEMBERED_BATCHES:
-                self._refused.clear()
-            self._refused.add(batch)
-        usage = self.usage
-        raise PenstockError(Reason.STORE_FULL, f"partition {partition_name}: {usage.refusal()}", usage.details())
+    def check(self, request: AppendRequest, partition_name: str, replicas: Iterable[int]) -> Charge | None:
+        """Raise STORE_FULL, unless the batch works off a backlog. Return its charge if it needs the allowance."""
+        is_of_queue = isinstance(request, DeadLetterAppend)
+        charge = self.admit(OverdraftShare.QUEUE if is_of_queue else OverdraftShare.CLIENT, partition_name, replicas)
+        if is_of_queue or self._works_off_backlog(request):
+            return charge
+        raise self._refusal(partition_name)
 
-    def _takes(self, request: AppendRequest) -> bool:
+    def admit(self, share: OverdraftShare, partition_name: str, replicas: Iterable[int]) -> Charge | None:
+        """Like `check`, for a write that is known to work off a backlog."""
+        if not (scarcity := self.overdraft.why_needed(self.usage, replicas)):
+            return None
+        if (charge := self.overdraft.admit(self.usage, share)) is None:
+            note = f"{scarcity}, so even dead letters, tombstones and Celery's workers wait"
+            raise self._refusal(partition_name, note)
+        return charge
+
+    def _refusal(self, partition_name: str, note: str = "") -> PenstockError:
+        text = f"partition {partition_name}: {self.usage.refusal(note=note)}"
+        return PenstockError(Reason.STORE_FULL, text, self.usage.details())
+
+    def _works_off_backlog(self, request: AppendRequest) -> bool:
+        if (batch := hash(request.payload)) in self._refused:
+            return False
         if self.takes_tombstones and _has_only_tombstones(request.header, request.payload):
             return True
-        if self.usage.is_at_hard_limit:
-            return False
-        return isinstance(request, DeadLetterAppend) or works_off_backlog(self.topic, request.payload)
+        if works_off_backlog(self.topic, request.payload):
+            return True
+        if len(self._refused) >= MAX_REMEMBERED_BATCHES:
+            self._refused.clear()
+        self._refused.add(batch)
+        return False
 
 
-def reached_quotas(image: MetadataImage) -> dict[bytes, ReachedQuota]:
+def reached_quotas(image: MetadataImage, overdraft: QuotaOverdraft) -> dict[bytes, ReachedQuota]:
     """Return the topics that must not grow, by id."""
-    usages = measured_usages(image)
-    reached = {usage.prefix: usage for usage in usages if usage.key == QuotaKey.STORED_BYTES and usage.is_reached}
+    reached = _reached_usages(image)
     prefixes = sorted(reached)
     return {
-        topic.topic_id: ReachedQuota(reached[prefix], topic.config.compacts, topic.name)
+        topic.topic_id: ReachedQuota(reached[prefix], topic.config.compacts, topic.name, overdraft)
         for topic in (image.topics.values() if reached else ())
         if not topic.internal and (prefix := prefix_of(topic.name, prefixes)) is not None
     }
+
+
+def _reached_usages(image: MetadataImage) -> dict[str, QuotaUsage]:
+    usages = measured_usages(image)
+    return {usage.prefix: usage for usage in usages if usage.key == QuotaKey.STORED_BYTES and usage.is_reached}
+
+
+def _short_of_room(image: MetadataImage) -> set[int]:
+    return {node_id for node_id, node in image.nodes.items() if is_short_of_room(node)}
 
 
 def _has_only_tombstones(header: BatchHeader, payload: bytes) -> bool:

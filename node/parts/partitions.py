@@ -12,6 +12,7 @@ from penstock.client.backup.errors import BackupError
 from penstock.internal.v1 import repair_pb2_grpc
 from penstock.node.cluster.vitals.conditions import HealthCondition, highest, of_damage, of_wear
 from penstock.node.partitions import Partition
+from penstock.node.partitions.allowances import DeadLetterReserve
 from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock, local_retention, topic_retention
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
 from penstock.node.partitions.participant import OPEN_TRANSACTIONS
@@ -116,6 +117,7 @@ class PartitionSubsystem(Subsystem):
             fatal=node.fatal,
             store_is_full=lambda: store.room.state is DiskSpaceState.FULL,
             store_has_reserve=lambda: store.room.has_reserve,
+            letter_reserve=DeadLetterReserve(store.room),
             registrar=registrar,
             tiers=self.tiers,
             repairer=lambda: self.repairer,

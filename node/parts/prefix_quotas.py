@@ -5,7 +5,7 @@ from collections.abc import Callable
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.node.coordinators.transaction.id_quota import TransactionalIdQuota
 from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
-from penstock.node.partitions.stored_bytes import StoredBytesMeter, reached_quotas
+from penstock.node.partitions.stored_bytes import QuotaOverdraft, StoredBytesMeter, reached_quotas
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.membership import MembershipSubsystem
@@ -34,14 +34,16 @@ class PrefixQuotaSubsystem(Subsystem):
         self._coordinators = coordinators
         self.ids = TransactionalIdQuota(lambda: cluster.view.image, membership.session.tell)
         self._meter = StoredBytesMeter(node.config.node_id, storage.store.log)
-        self._replicas.reached_quotas = reached_quotas(cluster.view.image)
+        self._overdraft = QuotaOverdraft(node.config.node_id, storage.store.room, lambda: cluster.view.image)
+        self._replicas.reached_quotas = reached_quotas(cluster.view.image, self._overdraft)
         membership.session.usage = self._report
         membership.session.on_id_grants.append(self.ids.on_grants)
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """See Subsystem."""
+        self._overdraft.on_image(old, new)
         if new.prefix_quotas is not old.prefix_quotas or new.topics is not old.topics:
-            self._replicas.reached_quotas = reached_quotas(new)
+            self._replicas.reached_quotas = reached_quotas(new, self._overdraft)
 
     def _report(self) -> controller.UsageReport | None:
         image = self._view.image

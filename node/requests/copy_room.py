@@ -8,16 +8,15 @@ nearly full store, each tiered partition gets only a share of the remaining room
 from collections.abc import Callable, Mapping
 
 from penstock.node.partitions import Partition
+from penstock.node.partitions.allowances import first_short_of_room
 from penstock.node.partitions.cleanup.cleaner import local_retention_of
 from penstock.node.partitions.sizes import unsaved_bytes
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import mirror_of
-from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState
-from penstock.v1 import common_pb2
+from penstock.storage.disk_space import DiskSpaceGuard
 
 SHARED_PERCENT = 10
 """The partitions share at most this much of the capacity, since the leader does not know the room of its followers."""
-_SHORT_OF_ROOM = frozenset({common_pb2.STORE_STATE_NEARLY_FULL, common_pb2.STORE_STATE_FULL})
 
 
 class CopyRoomGuard:
@@ -36,7 +35,8 @@ class CopyRoomGuard:
         """Return why a partition that this node leads takes no copied batches now, with the remedy, or ""."""
         if not (self._location and _may_wait(topic)):
             return ""
-        node_id = self._short_of_room(topic.partitions[partition.key.partition].isr)
+        isr = topic.partitions[partition.key.partition].isr
+        node_id = first_short_of_room(self._node_id, self._room, self._image().nodes, isr)
         if node_id is None or unsaved_bytes(partition) <= self._share():
             return ""
         return (
@@ -44,13 +44,6 @@ class CopyRoomGuard:
             "the disks. Check that this cluster's backup service runs: `penstock backup create` with its "
             "tier.location and --every. To copy faster, shorten that interval or add space"
         )
-
-    def _short_of_room(self, isr: tuple[int, ...]) -> int | None:
-        if self._room.state is not DiskSpaceState.OK:
-            return self._node_id
-        nodes = self._image().nodes
-        followers = (one for one in isr if one != self._node_id and one in nodes)
-        return next((one for one in followers if nodes[one].store_state in _SHORT_OF_ROOM), None)
 
     def _share(self) -> int:
         topics, (used, capacity, _, _) = self._image().topics, self._room.figures

@@ -24,6 +24,7 @@ _SHOWN = (
     "record_count",
     "cleaned_offset",
     "dirty_bytes",
+    "producer_bytes",
 )
 REPLICA_COLUMNS = ("topic", "partition", "node", "role", "start", "end", "records", "bytes", "cleaned", "dirty_bytes")
 
@@ -128,13 +129,15 @@ def show_logs(settings: Settings, found: Sequence[BrokerLogs], compacted: Mappin
         for log in one.logs:
             role = "stray" if log.stray else "leader" if log.leader else "follower"
             figures = _figures(log, compacts=compacted.get(log.topic_id, True))
-            rows.append((one.node_id, log.topic or log.topic_id.hex(), log.partition, role, *figures))
+            rows.append(
+                (one.node_id, log.topic or log.topic_id.hex(), log.partition, role, *figures, log.producer_bytes)
+            )
     errors = {str(one.node_id): one.error for one in found if one.error is not None}
     document: dict[str, Any] = {"logs": [log_document(log) for one in found for log in one.logs]}
     if errors:
         document["errors"] = {node: error_document(error) for node, error in errors.items()}
     # The first four of REPLICA_COLUMNS are the same, in another order. The rest are the figures of a log.
-    columns = ("node", "topic", "partition", "role", *REPLICA_COLUMNS[4:])
+    columns = ("node", "topic", "partition", "role", *REPLICA_COLUMNS[4:], "producer_bytes")
     show(settings, document, OutputTable(columns, rows))
     if not settings.is_json:
         if any(log.tier_bytes for one in found for log in one.logs):

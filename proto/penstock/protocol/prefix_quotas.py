@@ -39,13 +39,18 @@ MEASURED_KEYS = frozenset({QuotaKey.STORED_BYTES.value, QuotaKey.TRANSACTIONAL_I
 """The keys whose usage the nodes measure and report. That of the others is counted in the metadata."""
 
 REMEDIES: dict[str, str] = {
-    QuotaKey.STORED_BYTES: "trim or delete topics, or shorten their retention (`penstock topic list` has the sizes)",
+    QuotaKey.STORED_BYTES: (
+        "trim or delete topics, or shorten their retention (`penstock topic list` has the sizes; "
+        "request ids count too, until they expire after a day by default or their topic is deleted)"
+    ),
     QuotaKey.PARTITIONS: "delete topics that are not used",
     QuotaKey.GROUPS: "delete groups that are not used (`penstock group list --state empty`)",
     QuotaKey.QUEUES: "delete queues that are not used",
     QuotaKey.OPEN_JOBS: "each queue counts with its max_open, so give queues a lower one (--max-open)",
     QuotaKey.SCHEMA_VERSIONS: "delete versions for good (`penstock schema delete SUBJECT`, then with --permanent)",
-    QuotaKey.TRANSACTIONAL_IDS: "reuse ids, or wait until unused ones expire",
+    QuotaKey.TRANSACTIONAL_IDS: (
+        "delete ids that no program uses (`penstock transaction list`, then `penstock transaction delete ID`)"
+    ),
 }
 """How a team makes room by itself."""
 
@@ -71,7 +76,7 @@ class QuotaUsage(NamedTuple):
 
     @property
     def hard_limit(self) -> int:
-        """The usage of `stored_bytes` at which also the writes that work off a backlog are refused."""
+        """The usage of `stored_bytes` from which the writes that work off a backlog get only a small allowance."""
         return self.limit + max(self.limit, MIN_BACKLOG_ROOM)
 
     @property
@@ -79,11 +84,11 @@ class QuotaUsage(NamedTuple):
         """Whether the usage has reached `hard_limit`."""
         return self.key == QuotaKey.STORED_BYTES and (self.used or 0) >= self.hard_limit
 
-    def refusal(self, more: int = 1) -> str:
-        """Return the message for a growth by `more` that this limit does not allow."""
+    def refusal(self, more: int = 1, note: str = "") -> str:
+        """Return the message for a growth by `more` that this limit does not allow. `note` is a further cause."""
         wanted = "" if more == 1 else f", and this needs {more} more"
-        if self.is_at_hard_limit:
-            wanted += f", and from {self.hard_limit} on, even dead letters and the writes of Celery's workers wait"
+        if note:
+            wanted += f", and {note}"
         return (
             f"the prefix {self.prefix!r} uses {self.used or 0} of its quota {self.key}={self.limit}{wanted}: "
             f"{REMEDIES[self.key]}, or have the quota raised"

@@ -8,6 +8,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from penstock.node.partitions import AppendRequest, AppendResult, Partition, PartitionReadRequest
+from penstock.node.partitions.allowances import DeadLetterReserve
 from penstock.node.partitions.replication.events import FollowerPosition, LeaderAndIsr, ReplicaSessionKey
 from penstock.node.partitions.replication.tail import TailCacheBudget
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
@@ -87,6 +88,7 @@ class Replica:
             self.committer.commit([Truncate(self.log, leader_epoch, end)])
         self.committer.commit([CheckpointHighWatermark(self.log, mark)])
         self.reached_quotas = {}
+        self.letter_reserve = DeadLetterReserve(self.store.room)
         self.partition = Partition(self.key, self)
         self.partition.topic_name = "t"
         self.partition.shell.attach(self.log)

@@ -1,27 +1,52 @@
 """What a leader refuses while its topic's prefix is at its quota `stored_bytes`, and what it still takes."""
 
+from dataclasses import replace
+from hashlib import sha256
 from unittest.mock import Mock
 
 import pytest
 
+from penstock.client.celery import messages
+from penstock.client.celery.revoked import Revocation
 from penstock.node.partitions import stored_bytes
 from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend
-from penstock.node.partitions.stored_bytes import ReachedQuota
+from penstock.node.partitions.stored_bytes import QuotaOverdraft, ReachedQuota
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
 from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.payload import to_kafka
 from penstock.protocol.prefix_quotas import QuotaUsage
 from penstock.protocol.reasons import Reason
-from penstock.v1.common_pb2 import ACKS_ALL
+from penstock.storage.disk_space import DiskSpaceState, DiskSpaceStats
+from penstock.v1.common_pb2 import ACKS_ALL, STORE_STATE_NEARLY_FULL, STORE_STATE_OK
 from penstock.v1.record_pb2 import COMPRESSION_LZ4
 from tests.node.partitions.replica import TIMEOUT_MS, Replica, reason, request
+from tests.raft.metadata.metadata_world import World
 
 USAGE = QuotaUsage("t", "stored_bytes", 100, 120)
+AT_HARD_LIMIT = USAGE._replace(used=USAGE.hard_limit)
+ALLOWANCE = 20_000
+KEY = b"".join(sha256(b"%d" % number).digest() for number in range(100))
+"""It does not compress, so four records with it use up half of the allowance."""
 
 
-def reach(replica, *, is_compacted=False, usage=USAGE):
-    replica.reached_quotas = {replica.key.topic_id: ReachedQuota(usage, is_compacted, "t")}
+class Stores:
+    """The leader's own store, and what the metadata says of three nodes. The third has no replica."""
+
+    def __init__(self):
+        self.state, self.figures = DiskSpaceState.OK, DiskSpaceStats(0, 50 * ALLOWANCE, 0, 0)
+        self.image = World.with_nodes(3).image
+        self.overdraft = QuotaOverdraft(1, self, lambda: self.image)
+
+    def note(self, node_id, state):
+        old = self.image
+        self.image = replace(old, nodes={**old.nodes, node_id: replace(old.nodes[node_id], store_state=state)})
+        self.overdraft.on_image(old, self.image)
+
+
+def reach(replica, *, is_compacted=False, usage=USAGE, topic="t", stores=None):
+    quota = ReachedQuota(usage, is_compacted, topic, (stores or Stores()).overdraft)
+    replica.reached_quotas = {replica.key.topic_id: quota}
     return replica
 
 
@@ -99,15 +124,106 @@ def test_dead_letters_are_known_by_their_headers(is_kafka, header, refusal):
     assert reason(answer(reach(Replica()), letter)) is refusal
 
 
+def kombu_message(**headers):
+    return messages.encode({"body": "", "headers": headers, "properties": {"delivery_info": {"exchange": ""}}})
+
+
+@pytest.mark.parametrize("is_kafka", [False, True])
+@pytest.mark.parametrize(
+    ("topic", "key", "value"),
+    [
+        ("t.replies", None, kombu_message()),
+        ("t.broadcast.news", None, kombu_message()),
+        ("t.tasks.mail", b"id", kombu_message(retries=1)),
+        ("t.delayed-high2.mail", b"id", kombu_message(parent_id="id")),
+        ("t.bindings", b'["", "direct", "mail", "mail"]', b"bound"),
+        ("t.revocations", None, Revocation(1, "celery.pidbox", [], ["id"]).encode()),
+    ],
+)
+def test_only_celerys_own_records_pass_in_topics_with_its_names(is_kafka, topic, key, value):
+    own = request_of([NewRecord(key, value, 0)], is_kafka)
+    ordinary = request_of([NewRecord(b"7", b'{"parent_id": "6", "retries": 2, "text": "outbound"}', 0)], is_kafka)
+    replica = reach(Replica(), topic=topic)
+    assert [reason(answer(replica, one)) for one in (own, ordinary)] == [None, Reason.STORE_FULL]
+    assert reason(answer(reach(replica, topic="t.comments"), own)) is Reason.STORE_FULL
+
+
+TOMBSTONE = request_of([NewRecord(KEY, None, 0)])
+GROUPS_LETTER = request_of([NewRecord(KEY, b"v", 0, [("penstock.dead-letter.topic", b"orders")])])
+QUEUES_LETTER = DeadLetterAppend(*request_of([NewRecord(KEY, b"v", 0)]))
+REPLY = request_of([NewRecord(KEY, kombu_message(), 0)])
+each_backlog_write = pytest.mark.parametrize(
+    "write", [TOMBSTONE, GROUPS_LETTER, QUEUES_LETTER, REPLY], ids=["tombstone", "group", "queue", "celery"]
+)
+
+
+def taken(stores, write, usage=USAGE):
+    """Return how many of ten such writes are taken, and the last refusal."""
+    replica = reach(Replica(), is_compacted=True, usage=usage, topic="t.replies", stores=stores)
+    answers = [answer(replica, write) for _ in range(10)]
+    refusals = [one[0].message for one in answers if reason(one) is Reason.STORE_FULL]
+    return len(answers) - len(refusals), refusals[-1] if refusals else ""
+
+
+@each_backlog_write
 @pytest.mark.parametrize(("limit", "hard_limit"), [(0, 2**30), (100, 100 + 2**30), (10**10, 2 * 10**10)])
-def test_dead_letters_wait_at_the_hard_limit(limit, hard_limit):
-    of_group = request_of([NewRecord(b"k", b"v", 0, [("penstock.dead-letter.topic", b"orders")])])
-    for letter in (of_group, DeadLetterAppend(*request_of([NewRecord(b"k", b"v", 0)]))):
-        below, at = (USAGE._replace(limit=limit, used=used) for used in (hard_limit - 1, hard_limit))
-        assert reason(answer(reach(Replica(), usage=below), letter)) is None
-        (error,) = answer(reach(Replica(), usage=at), letter)
-        assert error.reason is Reason.STORE_FULL
-        assert f"from {hard_limit} on, even dead letters" in error.message
+def test_from_the_hard_limit_on_only_a_few_writes_work_off_the_backlog(write, limit, hard_limit):
+    below, at = (USAGE._replace(limit=limit, used=used) for used in (hard_limit - 1, hard_limit))
+    assert taken(Stores(), write, below) == (10, "")
+    count, refusal = taken(Stores(), write, at)
+    assert count in {3, 4}
+    assert f"beyond its hard limit of {hard_limit}, so even dead letters, tombstones and" in refusal
+
+
+@each_backlog_write
+@pytest.mark.parametrize("node_id", [1, 2])
+def test_writes_beyond_a_quota_leave_the_last_space_of_any_replica(write, node_id):
+    stores = Stores()
+    stores.note(3, STORE_STATE_NEARLY_FULL)
+    assert taken(stores, write) == (10, "")
+    if node_id == 1:
+        stores.state = DiskSpaceState.NEARLY_FULL
+    else:
+        stores.note(node_id, STORE_STATE_NEARLY_FULL)
+    count, refusal = taken(stores, write)
+    assert count in {3, 4}
+    assert f"the store of broker {node_id} is nearly full" in refusal
+
+
+def test_a_team_gets_more_as_far_as_it_deletes_or_when_a_store_has_room_again():
+    stores, start = Stores(), 2 * USAGE.hard_limit
+    usages = [USAGE._replace(used=start + more) for more in (0, 0, 50_000, 80_000, 70_000, 55_000, 20_000, 50_000)]
+    assert [taken(stores, TOMBSTONE, usage)[0] for usage in usages] == [3, 0, 3, 0, 0, 2, 3, 0]
+    stores.note(2, STORE_STATE_NEARLY_FULL)
+    assert taken(stores, TOMBSTONE, usages[-1])[0] == 0
+    stores.note(2, STORE_STATE_OK)
+    assert taken(stores, TOMBSTONE, usages[-1])[0] == 3
+
+
+def test_a_flood_of_tombstones_keeps_out_neither_dead_letters_of_queues_nor_other_teams():
+    stores = Stores()
+    writes = [(TOMBSTONE, AT_HARD_LIMIT), (QUEUES_LETTER, AT_HARD_LIMIT), (REPLY, AT_HARD_LIMIT._replace(prefix="u"))]
+    assert [taken(stores, *one)[0] for one in writes] == [3, 2, 1]
+
+
+def test_batches_that_are_not_appended_use_no_allowance():
+    stores = Stores()
+    replica = reach(Replica(), is_compacted=True, usage=AT_HARD_LIMIT, stores=stores)
+    for _ in range(10):
+        assert reason(answer(replica, TOMBSTONE._replace(expected_offset=5))) is Reason.EXPECTED_OFFSET_MISMATCH
+    assert taken(stores, TOMBSTONE, AT_HARD_LIMIT)[0] == 3
+
+
+def test_aborts_without_records_are_bounded_but_a_transaction_with_records_always_ends():
+    replica = Replica()
+    replica.send(request(ProducerStamp(7, 0, 0)))
+    replica.tell(TransactionRegistrationStatus.REGISTERED)
+    reach(replica, usage=AT_HARD_LIMIT)
+    empty = [replica.end(TransactionKey(8, epoch), committed=False) for epoch in range(200)]
+    ended = replica.end(TransactionKey(7, 0), committed=False)
+    replica.replicate()
+    assert (empty[0], empty[-1][0].reason, ended) == ([None], Reason.STORE_FULL, [None])
+    assert replica.log.state.size_bytes < 0.6 * ALLOWANCE
 
 
 def test_a_refused_batch_is_read_once(monkeypatch):

@@ -41,7 +41,7 @@ class Node:
         self.now_ms = 0
         unused: Any = None
         dependencies = ReplicaManagerDependencies(
-            lambda: self.now_ms, random.Random(1), *[unused] * 5, lambda: False, unused, None, unused, unused
+            lambda: self.now_ms, random.Random(1), *[unused] * 5, lambda: False, unused, None, *[unused] * 3
         )
         self._new = lambda: ReplicaManager(("c", 1), self.store, self._queue.append, ReplicationOptions(), dependencies)
         self.replicas = self._new()

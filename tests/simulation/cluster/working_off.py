@@ -64,6 +64,8 @@ class WorkingClient(ClientProcess):
             self.step = "settle jobs"
             await admin.create_queue(QUEUE, [TOPIC], dead_letter_topic=LETTERS, start="earliest")
             await self._read(self._settle, queue=QUEUE)
+            self.step = "write a dead letter"
+            await self._read_letter()
             self.step = "write"
             await self._write()
             self.step = "rest"
@@ -115,14 +117,15 @@ class WorkingClient(ClientProcess):
         if self.is_refused:
             self.fault("a record was written into the reserve")
 
-    async def _end(self, admin):
-        """The job that was given up has waited for room."""
+    async def _read_letter(self):
         async with self._own(Consumer(self.site.bootstrap)) as consumer:
             await consumer.assign_topics([LETTERS], "earliest")
             while not (letters := await consumer.poll(timeout=0.5)):
                 pass
         if [letter.value for letter in letters] != [b"before"]:
             self.fault(f"the dead letters are {letters}")
+
+    async def _end(self, admin):
         await admin.delete_queue(QUEUE, force=True)
         await admin.delete_group(GROUP)
         await admin.delete_topic(TOPIC)
@@ -176,7 +179,7 @@ class WorkingOff(Part):
 
     def check(self):
         self.program.finish()
-        self._await(lambda: None if self.program.done else "it waits for its dead letter", "the program has not ended")
+        self._await(lambda: None if self.program.done else "it deletes what it has made", "the program has not ended")
         self._pass(1.0)
 
 

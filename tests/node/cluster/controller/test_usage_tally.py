@@ -36,7 +36,7 @@ class Cluster:
 
     def _log(self, node, key):
         size = self.sizes.get((key.topic_id, node), self.sizes.get(key.topic_id))
-        return None if size is None else SimpleNamespace(state=SimpleNamespace(size_bytes=size))
+        return None if size is None else SimpleNamespace(stored_bytes=size)
 
     def create(self, name, size, *partitions, **fields):
         assert not self.world.create(name, *partitions, minimum=1, **fields).refusal
