@@ -18,6 +18,7 @@ from penstock.protocol.calls import answer_of
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
 from penstock.protocol.reasons import Reason
+from penstock.storage.producer_counts import PRODUCER_BYTES
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from penstock.v1.transaction_service_pb2 import InitTransactionsRequest
@@ -110,6 +111,23 @@ async def test_a_prefix_at_its_limit_is_refused_alone_and_can_make_room(cluster,
     await until(lambda: publish(cluster, small, {"value": b"x"}), lambda refusal: refusal is None)
 
 
+async def test_request_ids_count_after_a_trim_and_are_shown(cluster, admin, team):
+    topic, size = f"{team}clicks", 50 * PRODUCER_BYTES
+    await admin.create_topic(topic, 1, 3)
+    async with Producer(cluster.bootstrap) as producer:
+        await asyncio.gather(*[await producer.send(topic, b"click", request_id=f"c{n}") for n in range(50)])
+    await admin.trim_topic(topic, "everything")
+    await admin.set_prefix_quota(team, {"stored_bytes": 3 * size})
+    await until_usage(admin, team, lambda one: one.used == 3 * size)
+    await admin.create_topic(other := f"{team}other", 1, 3)
+    assert "request ids count too" in (await until_refused(cluster, other)).message
+    assert await admin.stored_bytes([await admin.describe_topic(topic)]) == {topic: 3 * size}
+    logs = [log for one in await admin.list_logs(topics=[topic]) for log in one.logs]
+    assert [(log.size_bytes, log.producer_bytes) for log in logs] == [(0, size)] * 3
+    await admin.delete_topic(topic)
+    await until(lambda: publish(cluster, other, {"value": b"x"}), lambda refusal: refusal is None)
+
+
 async def test_dead_letters_reach_a_full_topic_from_any_node(cluster, admin):
     grpc_ports = SimpleNamespace(bootstrap=",".join(node.client for node in cluster.plan.nodes))
     async with raw_queue(grpc_ports, letters=False, create=False) as queue:
@@ -179,6 +197,10 @@ async def test_a_burst_gets_exactly_the_quota_of_transactional_ids_and_those_kee
         assert [await init(f"{team}before"), await init(new_name("other"))] == [None, None]
         await admin.set_prefix_quota(team, {"transactional_ids": 5})
         await until(lambda: attempt(f"{team}more"), lambda error: error is None)
+        assert "`penstock transaction delete ID`" in (await init(f"{team}next")).message
+        await admin.delete_transactional_id(f"{team}before")
+        await until(lambda: attempt(f"{team}next"), lambda error: error is None)
+        assert "quota" in (await init(f"{team}before")).metadata
 
 
 async def test_a_transaction_that_times_out_at_the_quota_names_it(cluster, admin, team):

@@ -1,6 +1,7 @@
-"""`penstock transaction`: lists, describes and aborts the transactions of producers."""
+"""`penstock transaction`: lists, describes and aborts the transactions of producers, and deletes their ids."""
 
 from enum import StrEnum
+from functools import partial
 from typing import Annotated, Any, cast
 
 import typer
@@ -21,7 +22,9 @@ from penstock.client.cli.common.output import (
 from penstock.client.cli.common.times import duration_text, time_text
 from penstock.client.cli.settings import Settings, command
 
-app = typer.Typer(help="Inspect transactions, and abort them.", no_args_is_help=True, rich_markup_mode=None)
+app = typer.Typer(
+    help="Inspect and abort transactions, and delete their ids.", no_args_is_help=True, rich_markup_mode=None
+)
 
 COLUMNS = ("transactional_id", "state", "since", "timeout", "participants", "producer", "coordinator", "waits_for")
 PARTICIPANT_COLUMNS = ("topic", "partition", "group", "ended", "note")
@@ -127,6 +130,30 @@ def abort(settings: Settings, names: Names) -> int:
             for name, state in states.items()
         ]
         show(settings, with_errors(document, errors), *lines)
+        return finish(settings, errors)
+
+    return ask(settings, once)
+
+
+@command(app, "delete", "bootstrap", "timeout", "dry_run", "yes")
+def delete(settings: Settings, names: Names) -> int:
+    """Delete transactional ids, so that they do not count for a quota. One with an open transaction is refused.
+
+    A producer that still uses such an id is fenced. One that starts later may use it again.
+
+    \b
+    Example: penstock transaction delete billing-1 billing-2 --yes
+    """
+    unique_names = list(dict.fromkeys(names))
+    if not settings.dry_run:
+        confirm(settings, f"Delete the transactional ids {', '.join(unique_names)}, and fence their producers?")
+
+    async def once(admin: Admin) -> int:
+        errors = await each(unique_names, partial(admin.delete_transactional_id, validate_only=settings.dry_run))
+        deleted = [name for name in unique_names if name not in errors]
+        document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
+        verb = "would be deleted" if settings.dry_run else "was deleted"
+        show(settings, with_errors(document, errors), *(f"{printable(name)} {verb}" for name in deleted))
         return finish(settings, errors)
 
     return ask(settings, once)

@@ -32,11 +32,12 @@ from penstock.node.coordinators.transaction.core import (
     TransactionCoordinatorCore,
     WriteTransactionState,
 )
-from penstock.node.coordinators.transaction.records import TransactionStateRecord, TransactionStateTable
+from penstock.node.coordinators.transaction.records import TransactionStateRecord, TransactionStateTable, is_in_use
 from penstock.node.coordinators.transaction.states import (
     LAST_EPOCH,
     AcknowledgeAbortEvent,
     AddParticipantEvent,
+    DeleteTransactionalIdEvent,
     EndTransactionEvent,
     ForceAbortEvent,
     InitProducerEvent,
@@ -49,6 +50,7 @@ from penstock.node.coordinators.transaction.transitions import (
     EndTransactionResult,
     TransactionStateTransitions,
     fenced,
+    still_open,
     unknown_id,
     was_aborted,
 )
@@ -182,9 +184,9 @@ class TransactionCoordinator(BaseCoordinator):
         )
 
     def has(self, transactional_id: str) -> bool:
-        """Return whether this transactional id has been used."""
+        """Return whether this transactional id has been used, and is not deleted."""
         self._check_active()
-        return self._table.get(transactional_id) is not None
+        return is_in_use(self._table.get(transactional_id))
 
     async def take_over(
         self, transactional_id: str, request: InitProducerEvent, present: TransactionKey | None = None
@@ -337,11 +339,20 @@ class TransactionCoordinator(BaseCoordinator):
 
     async def abort(self, transactional_id: str) -> pb.AbortTransactionResponse:
         """Abort the present transaction for an operator. Without one, nothing happens."""
-        state = self._find(transactional_id)
+        state = self._find_in_use(transactional_id)
         end: EndTransactionResult = await self._request(
             transactional_id, ForceAbortEvent(state.transaction, "an operator aborted it")
         )
         return pb.AbortTransactionResponse(visible=end.visible)
+
+    async def delete(self, request: pb.DeleteTransactionalIdRequest) -> pb.DeleteTransactionalIdResponse:
+        """See TransactionService.DeleteTransactionalId."""
+        state = self._find_in_use(request.transactional_id)
+        if not request.validate_only:
+            await self._request(request.transactional_id, DeleteTransactionalIdEvent())
+        elif state.state is TransactionPhase.OPEN:
+            raise still_open()
+        return pb.DeleteTransactionalIdResponse()
 
     async def _request(self, transactional_id: str, request: Request) -> Any:
         self._check_active()
@@ -355,7 +366,7 @@ class TransactionCoordinator(BaseCoordinator):
 
     def describe(self, transactional_id: str) -> pb.DescribeTransactionResponse:
         """Describe a transactional id. Raises UNKNOWN_TRANSACTIONAL_ID."""
-        state = self._find(transactional_id)
+        state = self._find_in_use(transactional_id)
         return pb.DescribeTransactionResponse(
             transaction=self._summary(transactional_id, state),
             participants=messages.participants(state, self._core.missing(transactional_id), self._dependencies.image()),
@@ -400,6 +411,12 @@ class TransactionCoordinator(BaseCoordinator):
         messages.check_transactional_id(transactional_id)
         state = self._table.get(transactional_id)
         if state is None:
+            raise unknown_id(transactional_id)
+        return state
+
+    def _find_in_use(self, transactional_id: str) -> TransactionMetadata:
+        state = self._find(transactional_id)
+        if state.is_deleted:
             raise unknown_id(transactional_id)
         return state
 

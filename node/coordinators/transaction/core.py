@@ -14,7 +14,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import NamedTuple
 
 from penstock.node.coordinators.transaction.records import TransactionStateRecord, TransactionStateTable, in_order
@@ -491,7 +491,7 @@ class TransactionCoordinatorCore:
         return [action for name in expired for action in self._take(name, request, None, now_ms)]
 
     def make_room(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
-        """If there are too many ids, forget those that were unused longest, but none that was used within `keep_ms`.
+        """If there are too many ids, forget deleted ones, and then those that were unused for more than `keep_ms`.
 
         One call looks at no more than EXPIRED_AT_ONCE ids. It stops at the first that was used within `keep_ms`, but
         skips those whose time of use lies in the future, which a wrong clock has set.
@@ -499,7 +499,9 @@ class TransactionCoordinatorCore:
         before_ms = wall_ms - keep_ms
         oldest = takewhile(lambda one: not before_ms < one[1].updated_ms <= wall_ms, self._table.dispensable())
         old = (name for name, state in oldest if state.updated_ms <= before_ms)
-        evicted = list(islice(old, min(EXPIRED_AT_ONCE, excess(len(self._table), self._most_ids))))
+        evicted = list(
+            islice(chain(self._table.deleted(), old), min(EXPIRED_AT_ONCE, excess(len(self._table), self._most_ids)))
+        )
         idle = [name for name in evicted if name not in self._active]  # the others are being forgotten, or used again
         return [
             action for name in idle for action in self._take(name, ExpireTransactionalIdEvent(before_ms), None, now_ms)

@@ -103,7 +103,9 @@ class TransactionListFilter(NamedTuple):
 
     def has(self, transactional_id: str, state: TransactionMetadata, wall_ms: int) -> bool:
         """Whether the list may show this id."""
-        if transactional_id <= self.after or (self.states and _STATES[state.state] not in self.states):
+        if state.is_deleted or transactional_id <= self.after:
+            return False
+        if self.states and _STATES[state.state] not in self.states:
             return False
         return not self.min_duration_ms or 0 < state.started_ms <= wall_ms - self.min_duration_ms
 

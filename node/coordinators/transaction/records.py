@@ -136,6 +136,11 @@ def in_order(participants: frozenset[Participant]) -> list[Participant]:
     return [*partitions, *groups]
 
 
+def is_in_use(state: TransactionMetadata | None) -> bool:
+    """Return whether an id exists for its users: it is listed, and counts for its quota."""
+    return state is not None and not state.is_deleted
+
+
 class TransactionStateTable:
     """The transactional ids of one partition, as replayed from its log, and the owner of each producer id.
 
@@ -149,6 +154,8 @@ class TransactionStateTable:
         self._committed_since: dict[str, int] = {}
         self._dispensable: OrderedDict[str, TransactionMetadata] = OrderedDict()
         """The ids that may be dropped early, oldest first. Finding a plain dict's first key is slow after deletes."""
+        self._deleted: OrderedDict[str, None] = OrderedDict()
+        """The ids that were deleted, oldest first."""
         self._prefixes: list[str] = []
         self._counts = Counter[str | None]()
         """The number of ids for each of these prefixes."""
@@ -172,9 +179,13 @@ class TransactionStateTable:
         return self._ids.get(producer_id)
 
     def count_by(self, prefixes: list[str]) -> Counter[str]:
-        """Return how many ids begin with each of these sorted prefixes. Only other prefixes than before cost time."""
+        """Return how many ids begin with each of these sorted prefixes, without the deleted ones.
+
+        Only other prefixes than before cost time.
+        """
         if prefixes != self._prefixes:
-            self._prefixes, self._counts = prefixes, Counter(prefix_of(name, prefixes) for name in self._states)
+            names = (name for name, state in self._states.items() if is_in_use(state))
+            self._prefixes, self._counts = prefixes, Counter(prefix_of(name, prefixes) for name in names)
         return Counter({prefix: count for prefix, count in self._counts.items() if prefix is not None and count})
 
     def dispensable(self) -> Iterator[tuple[str, TransactionMetadata]]:
@@ -184,6 +195,10 @@ class TransactionStateTable:
         that keeps a replaced instance from beginning again (rule 40 of docs/internals/replication-rules.md).
         """
         return iter(self._dispensable.items())
+
+    def deleted(self) -> Iterator[str]:
+        """Yield the ids that were deleted, oldest first. No quota bounds them, so they are the first to make room."""
+        return iter(self._deleted)
 
     def committed_since(self, transactional_id: str) -> int:
         """Return the epoch from which on all transactions of the present producer id are known as committed."""
@@ -205,8 +220,11 @@ class TransactionStateTable:
         transactional_id, state = record
         previous = self._states.pop(transactional_id, None)
         self._dispensable.pop(transactional_id, None)
-        if self._prefixes and (previous is None) != (state is None):
-            self._counts[prefix_of(transactional_id, self._prefixes)] += -1 if state is None else 1
+        self._deleted.pop(transactional_id, None)
+        if self._prefixes and (change := is_in_use(state) - is_in_use(previous)):
+            self._counts[prefix_of(transactional_id, self._prefixes)] += change
+        if state is not None and state.state is TransactionPhase.EMPTY and state.is_deleted:
+            self._deleted[transactional_id] = None
         if state is not None and state.state is TransactionPhase.EMPTY and state.takeovers == 1:
             self._dispensable[transactional_id] = state
         if state is None:

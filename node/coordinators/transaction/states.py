@@ -10,6 +10,8 @@ from penstock.node.partitions.transaction_ports import Participant, TransactionK
 
 LAST_EPOCH = 32_766
 """The last epoch of a producer id: then a new id is used. The next epoch, 32,767, only fences late requests."""
+NO_INSTANCE = ""
+"""The `instance_id` of a deleted transactional id. No producer may use it."""
 
 
 class TransactionPhase(Enum):
@@ -75,6 +77,11 @@ class TransactionMetadata(NamedTuple):
         return self.state in {TransactionPhase.COMMITTING, TransactionPhase.ABORTING}
 
     @property
+    def is_deleted(self) -> bool:
+        """Whether the id was deleted. Its record stays until it expires, only to fence its former instances."""
+        return self.instance_id == NO_INSTANCE
+
+    @property
     def following(self) -> TransactionKey:
         """The transaction after a decided one."""
         if self.next_producer_id is not None:
@@ -128,8 +135,12 @@ class ForceAbortEvent(NamedTuple):
     cause: str
 
 
+class DeleteTransactionalIdEvent(NamedTuple):
+    """An operator's request to delete the id. It is a takeover by no instance, so all former ones stay fenced."""
+
+
 class ExpireTransactionalIdEvent(NamedTuple):
-    """The request to forget the id if it has not changed since this wall time."""
+    """The request to forget the id if it is deleted, or has not changed since this wall time."""
 
     before_ms: int
 
@@ -140,5 +151,6 @@ Request = (
     | EndTransactionEvent
     | AcknowledgeAbortEvent
     | ForceAbortEvent
+    | DeleteTransactionalIdEvent
     | ExpireTransactionalIdEvent
 )

@@ -17,8 +17,10 @@ from typing import NamedTuple
 from penstock.node.coordinators.transaction.records import in_order
 from penstock.node.coordinators.transaction.states import (
     LAST_EPOCH,
+    NO_INSTANCE,
     AcknowledgeAbortEvent,
     AddParticipantEvent,
+    DeleteTransactionalIdEvent,
     EndTransactionEvent,
     ExpireTransactionalIdEvent,
     ForceAbortEvent,
@@ -57,13 +59,21 @@ def taken(takeovers: int) -> PenstockError:
 def unknown_id(name: str = "") -> PenstockError:
     """Return the error for an id that has no record. `name`: the id, if it is known here."""
     subject = f"the transactional id {name!r}" if name else "this transactional id"
-    return PenstockError(Reason.UNKNOWN_TRANSACTIONAL_ID, f"{subject} was never used, or was unused for too long")
+    return PenstockError(
+        Reason.UNKNOWN_TRANSACTIONAL_ID, f"{subject} was never used, was deleted, or was unused for too long"
+    )
 
 
 def fenced() -> PenstockError:
     """Return the error for an instance that was replaced."""
-    text = "another instance has taken over this transactional id, so this one must stop"
+    text = "another instance has taken over this transactional id, or it was deleted, so this one must stop"
     return PenstockError(Reason.PRODUCER_FENCED, text)
+
+
+def still_open() -> PenstockError:
+    """Return the error for the deletion of an id that has an open transaction."""
+    text = "the transactional id has an open transaction: stop its program, and run `penstock transaction abort ID`"
+    return PenstockError(Reason.TRANSACTIONAL_ID_IN_USE, text)
 
 
 def committed_already(end: EndTransactionResult) -> PenstockError:
@@ -160,7 +170,14 @@ class TransactionStateTransitions:
             return _notice(state, request)
         if isinstance(request, ForceAbortEvent):
             return self._abort(state, request, new_id)
+        if isinstance(request, DeleteTransactionalIdEvent):
+            return self._delete(state, new_id)
         return _expire(state, request)
+
+    def _delete(self, state: TransactionMetadata, new_id: int | None) -> Step:
+        if state.state is TransactionPhase.OPEN:
+            return still_open()
+        return self._init(state, InitProducerEvent(NO_INSTANCE, state.timeout_ms, state.takeovers), new_id)
 
     def _init(self, state: TransactionMetadata | None, request: InitProducerEvent, new_id: int | None) -> Step:
         if state is None:
@@ -340,7 +357,7 @@ def _notice(state: TransactionMetadata, request: AcknowledgeAbortEvent) -> Step:
 
 
 def _expire(state: TransactionMetadata, request: ExpireTransactionalIdEvent) -> Step:
-    if state.state is TransactionPhase.EMPTY and state.updated_ms <= request.before_ms:
+    if state.state is TransactionPhase.EMPTY and (state.is_deleted or state.updated_ms <= request.before_ms):
         return TransactionStateChange(None)
     return EndTransactionResult(state.transaction, visible=True)
 

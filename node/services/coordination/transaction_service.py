@@ -158,6 +158,7 @@ unknown, because the client would assume that its transaction was aborted.
 """
 _DESCRIBE = CoordinatorRpcSpec("DescribeTransaction", Effect.NONE)
 _ABORT = CoordinatorRpcSpec("AbortTransaction", Effect.UNREPEATABLE)  # a repetition could abort the next one
+_DELETE = CoordinatorRpcSpec("DeleteTransactionalId", Effect.UNREPEATABLE)  # a repetition could fence a new producer
 
 
 class TransactionService:
@@ -221,6 +222,12 @@ class TransactionService:
     ) -> pb.AbortTransactionResponse:
         """Abort an open transaction for an operator."""
         return await self._calls.answer(_ABORT, request, context, lambda at, _: at.abort(request.transactional_id))
+
+    async def DeleteTransactionalId(  # noqa: N802
+        self, request: pb.DeleteTransactionalIdRequest, context: Context
+    ) -> pb.DeleteTransactionalIdResponse:
+        """Delete a transactional id that has no open transaction."""
+        return await self._calls.answer(_DELETE, request, context, lambda at, _: at.delete(request))
 
 
 async def _described(

@@ -12,12 +12,14 @@ from penstock.client import (
     InvalidRequestError,
     PenstockError,
     Producer,
+    ProducerFencedError,
     TransactionAbortedError,
     blocking,
 )
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
 from tests.commands import Commands
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -82,6 +84,26 @@ def test_admin_finds_and_aborts_too(boot: str) -> None:
         admin.abort_transaction("mill")
         assert admin.list_transactions(["open"]).transactions == ()
         tx.abort()
+
+
+def test_a_deleted_id_fences_its_producer_and_can_be_used_again(penstock: Commands, boot: str) -> None:
+    with blocking.Admin(boot) as admin, blocking.Producer(boot, transactional_id="spare") as former:
+        with former.transaction() as tx:
+            tx.send_and_wait("orders", b"dropped")
+            wait_until(lambda: admin.describe_transaction("spare").summary.state == "open")
+            for option in ("--dry-run", "--yes"):
+                assert "transaction abort" in penstock.text("transaction", "delete", "spare", option, code=1)
+            tx.abort()
+        assert penstock.text("transaction", "delete", "spare", "--dry-run") == "spare would be deleted\n"
+        assert penstock.text("transaction", "delete", "spare", "--yes") == "spare was deleted\n"
+        assert "spare" not in penstock.text("transaction", "list")
+        for call in (admin.describe_transaction, admin.delete_transactional_id):
+            with pytest.raises(PenstockError, match="was deleted"):
+                call("spare")
+        with pytest.raises(ProducerFencedError), former.transaction() as tx:
+            tx.send("orders", b"of a zombie")
+        with blocking.Producer(boot, transactional_id="spare") as producer, producer.transaction():
+            assert admin.describe_transaction("spare").summary.state == "empty"
 
 
 def test_an_unknown_id_is_named(penstock: Commands, boot: str) -> None:

@@ -312,6 +312,17 @@ async def abort_transaction(caller):
     return Write(request, _has_ended(caller, commit))
 
 
+@plays()
+async def delete_transactional_id(caller):
+    await caller.insist(init := _init(caller))
+
+    async def has_effect():
+        described = transactions.DescribeTransactionRequest(transactional_id=init.transactional_id)
+        return await caller.find(described, Reason.UNKNOWN_TRANSACTIONAL_ID) is None
+
+    return Write(transactions.DeleteTransactionalIdRequest(transactional_id=init.transactional_id), has_effect)
+
+
 # ---- queues
 
 

@@ -59,7 +59,7 @@ async def test_granted_ids_count_until_they_are_written_and_the_rest_is_refused_
     node.written.set()
     results = await asyncio.gather(*tasks)
     assert [error and error.reason for error in results] == [None, None, Reason.OVERLOADED, Reason.OVERLOADED, None]
-    assert results[2].message.startswith("the prefix 'ads.' uses 2 of its quota transactional_ids=2: reuse ids")
+    assert results[2].message.startswith("the prefix 'ads.' uses 2 of its quota transactional_ids=2: delete ids")
     assert node.quota.granted() == []
 
 
