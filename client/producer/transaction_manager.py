@@ -319,7 +319,7 @@ class TransactionManager:
         """Make the error of a producer that can never begin another transaction."""
         error = self._stopped or make_error(Reason.NOT_SERVING, "the transactional id has no producer id")
         if error.reason in {Reason.PRODUCER_FENCED, Reason.TRANSACTIONAL_ID_TAKEN}:
-            text = f"another instance uses the transactional id {self._name!r} now: stop this one"
+            text = f"another instance uses the transactional id {self._name!r} now, or it was deleted: stop this one"
             return ProducerFencedError(Reason.PRODUCER_FENCED, text, error.metadata)
         return type(error)(error.reason, error.message, error.metadata)
 

@@ -128,6 +128,7 @@ TransactionService/EndTransaction         | WRITE transactional id    | refused 
 TransactionService/ListTransactions       | DESCRIBE transactional id | refused | refused | nothing | shows
 TransactionService/DescribeTransaction    | DESCRIBE transactional id | refused | refused | denied  | shows
 TransactionService/AbortTransaction       | WRITE transactional id    | refused | refused | denied  | changes
+TransactionService/DeleteTransactionalId  | WRITE transactional id    | refused | refused | denied  | changes
 SchemaService/RegisterSchema              | WRITE subject             | refused | refused | denied  | changes
 SchemaService/FindSchema                  | READ subject              | refused | refused | denied  | shows
 SchemaService/GetSchema                   | READ subject              | refused | refused | denied  | shows

@@ -79,6 +79,7 @@ DETAILS: dict[str, Expected] = {
     "DeleteOffsets": lambda w: [partition(w, group=w.group, previous_offset=1, deleted=True)],
     "DeleteGroup": lambda w: [{"group": w.group, "deleted": True}],
     "AbortTransaction": lambda w: [{"transactional_id": w.transactional_id}],
+    "DeleteTransactionalId": lambda w: [{"transactional_id": w.transactional_id}],
     "CreateQueue": lambda w: [{"queue": w.group, "created": True, "topics": [w.topic]}],
     "AlterQueue": lambda w: [{"queue": w.group}],
     "DeleteQueue": lambda w: [{"queue": w.group, "deleted": True, "force": False}],

@@ -80,12 +80,15 @@ class World:
         )
         return int(self._root.call(self._root.schemas.RegisterSchema, request).registered.id)
 
-    def begins(self) -> Any:
-        """A transaction is open."""
+    def has_transactional_id(self) -> Any:
         init = transaction_service_pb2.InitTransactionsRequest(
             transactional_id=self.transactional_id, instance_id=self.mark
         )
-        found = self._root.persistently(self._root.transactions.InitTransactions, init)
+        return self._root.persistently(self._root.transactions.InitTransactions, init)
+
+    def begins(self) -> Any:
+        """A transaction is open."""
+        found = self.has_transactional_id()
         staged = group_service_pb2.StageOffsetsRequest(
             group_id=self.commits(),
             offsets=[self.commit],

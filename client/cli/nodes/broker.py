@@ -192,6 +192,9 @@ def logs(
 ) -> int:
     """List the logs in the nodes' stores with their offsets, their sizes, and how far they are compacted.
 
+    producer_bytes is the space of request ids and idempotent producers. Trimming does not free it: they expire after
+    producer_expiry_ms, by default a day, or go with their topic.
+
     A stray log is one whose partition is not assigned to its node. If the partition was moved away, the node deletes
     the log when it is started again. If the topic is unknown, the log is kept.
 

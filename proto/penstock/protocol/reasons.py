@@ -88,6 +88,7 @@ class Reason(Enum):
         _D,
         "another instance uses the transactional id; metadata has what to repeat to replace it",
     )
+    TRANSACTIONAL_ID_IN_USE = Meaning(_C.FAILED_PRECONDITION, _D, "the transactional id has an open transaction")
     TRANSACTION_ABORTED = Meaning(
         _C.FAILED_PRECONDITION, _D, "the transaction was aborted; metadata has the next epoch"
     )

@@ -62,6 +62,11 @@ class TransactionServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_transaction__service__pb2.AbortTransactionRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_transaction__service__pb2.AbortTransactionResponse.FromString,
                 _registered_method=True)
+        self.DeleteTransactionalId = channel.unary_unary(
+                '/penstock.v1.TransactionService/DeleteTransactionalId',
+                request_serializer=penstock_dot_v1_dot_transaction__service__pb2.DeleteTransactionalIdRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_transaction__service__pb2.DeleteTransactionalIdResponse.FromString,
+                _registered_method=True)
 
 
 class TransactionServiceServicer(object):
@@ -103,6 +108,14 @@ class TransactionServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DeleteTransactionalId(self, request, context):
+        """Deletes a transactional id, so that it does not count for a quota. Its producers are fenced, as by a takeover, and a
+        new one may use it again. Fails with TRANSACTIONAL_ID_IN_USE while it has an open transaction.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TransactionServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -130,6 +143,11 @@ def add_TransactionServiceServicer_to_server(servicer, server):
                     servicer.AbortTransaction,
                     request_deserializer=penstock_dot_v1_dot_transaction__service__pb2.AbortTransactionRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_transaction__service__pb2.AbortTransactionResponse.SerializeToString,
+            ),
+            'DeleteTransactionalId': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteTransactionalId,
+                    request_deserializer=penstock_dot_v1_dot_transaction__service__pb2.DeleteTransactionalIdRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_transaction__service__pb2.DeleteTransactionalIdResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -270,6 +288,33 @@ class TransactionService(object):
             '/penstock.v1.TransactionService/AbortTransaction',
             penstock_dot_v1_dot_transaction__service__pb2.AbortTransactionRequest.SerializeToString,
             penstock_dot_v1_dot_transaction__service__pb2.AbortTransactionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteTransactionalId(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.TransactionService/DeleteTransactionalId',
+            penstock_dot_v1_dot_transaction__service__pb2.DeleteTransactionalIdRequest.SerializeToString,
+            penstock_dot_v1_dot_transaction__service__pb2.DeleteTransactionalIdResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -101,7 +101,7 @@ def test_a_quota_and_a_topics_bytes_are_shown(used: dict[str, Metric], cluster: 
     for name in ("penstock_quota_used", "penstock_quota_limit"):
         assert [(one.labels, one.value) for one in used[name].samples] == [({"prefix": "ord", "key": "partitions"}, 2)]
     with blocking.Admin(cluster.bootstrap) as admin:
-        size = sum(log.size_bytes for log in admin.list_logs(topics=["orders"])[0].logs)
+        size = sum(log.size_bytes + log.producer_bytes for log in admin.list_logs(topics=["orders"])[0].logs)
         assert wait_until(lambda: admin.stored_bytes([admin.describe_topic("orders")])) == {"orders": size}
         assert "QUOTA_REACHED" in [one.reason for one in admin.health().warnings]
     sizes = {one.labels["topic"]: one.value for one in used["penstock_topic_stored_bytes"].samples}
