@@ -19,6 +19,7 @@ from penstock.protocol.limits import (
 )
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.mirror_setting import MIRROR_ENTRIES, MirrorSetting
+from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting, default_min_insync
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
@@ -58,6 +59,11 @@ class TopicConfig(TopicConfigFields):
         # Mirrors keep notes of their own in `explicit`, under the prefixes MIRROR_ENTRIES.
         kept = (one for one in self.explicit if "=" in one and not one.startswith(MIRROR_ENTRIES))
         return dict(sorted(one.split("=", 1) for one in kept))
+
+    @property
+    def retention_pause(self) -> RetentionPause:
+        """The time that does not count for the age of records which were restored, promoted or copied."""
+        return RetentionPause.of(self.explicit)
 
     @property
     def compacts(self) -> bool:

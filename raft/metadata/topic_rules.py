@@ -97,3 +97,27 @@ def with_replication_factor(config: TopicConfig, former_factor: int, factor: int
 def fewest_replicas(config: TopicConfig) -> int:
     """Return the lowest number of replicas to which a partition with these settings may move."""
     return 1 if _DERIVED in config.explicit else config.min_insync_replicas
+
+
+# ---- a replication factor that nobody chose
+
+_AWAITS_REPLICAS = "replication_factor:default"
+"""The entry of TopicConfig.explicit which says that the topic has fewer replicas only for lack of machines."""
+_OF_KAFKA = "min.insync.replicas"
+
+
+def awaits_replicas(config: TopicConfig) -> bool:
+    """Return whether the controller is to give the topic the default number of replicas."""
+    return _AWAITS_REPLICAS in config.explicit
+
+
+def awaiting_replicas(config: TopicConfig) -> TopicConfig:
+    """Mark the settings of a new topic. A Kafka client's minimum that was capped to the factor rises with it."""
+    minimum = str(config.min_insync_replicas)
+    is_capped = config.foreign.get(_OF_KAFKA, minimum) != minimum
+    return replace(config, explicit=config.explicit - ({_CHOSEN} if is_capped else set()) | {_AWAITS_REPLICAS})
+
+
+def with_settled_factor(config: TopicConfig) -> TopicConfig:
+    """Return the settings without that mark."""
+    return replace(config, explicit=config.explicit - {_AWAITS_REPLICAS})

@@ -66,8 +66,8 @@ def next_command(image: MetadataImage, configured: Collection[int]) -> pb.Metada
     joining = {change.node_id} if change is not None and change.voter else set()
     for topic in _internal(image):
         may_grow = bool(joining) or topic.config.min_insync_replicas == MAJORITY
-        growth = _growth(image, topic, voters | joining) if may_grow else None
-        if command := growth or _minimum_change(topic, needed_replicas(image, voters)):
+        moves = growth(image, topic, voters | joining, needed_replicas(image, voters | joining)) if may_grow else None
+        if command := moves or _minimum_change(topic, needed_replicas(image, voters)):
             return command
     return None
 
@@ -87,10 +87,9 @@ def _internal(image: MetadataImage) -> list[TopicInfo]:
     return [topic for topic in map(image.topics.__getitem__, topic_ids) if topic.internal]
 
 
-def _growth(image: MetadataImage, topic: TopicInfo, voters: Collection[int]) -> pb.MetadataCommand | None:
-    """Return the reassignments that add voters to the partitions with too few replicas. Those that are down count."""
-    needed = needed_replicas(image, voters)
-    nodes = {node_id: image.nodes[node_id] for node_id in sorted(voters) if node_id in image.nodes}
+def growth(image: MetadataImage, topic: TopicInfo, node_ids: Collection[int], needed: int) -> pb.MetadataCommand | None:
+    """Return the reassignments that add these nodes to partitions with too few replicas. Those that are down count."""
+    nodes = {node_id: image.nodes[node_id] for node_id in sorted(node_ids) if node_id in image.nodes}
     topology = ClusterTopology.of(image.nodes.values())
     load = Counter(node_id for info in topic.partitions for node_id in info.settled)
     moves = [

@@ -17,7 +17,7 @@ from typing import Protocol, TypeVar
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller import internal_replicas
+from penstock.node.cluster.controller import default_replicas, internal_replicas
 from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.node.cluster.controller.election import preferred_election, resignation
 from penstock.node.cluster.controller.event_log import EventLogLine, event_lines
@@ -494,12 +494,21 @@ class Controller:
                 _log.info("a change of the voters is delayed: %s", error)
             with contextlib.suppress(PenstockError):  # the next round tries again
                 await self.restarts.remove_if_over(self.command_timeout_s)
+            with contextlib.suppress(PenstockError):
+                await self._add_default_replicas()
             await asyncio.sleep(VOTERS_INTERVAL_S)
 
     async def _adapt_internal_topics(self) -> None:
         """Let the internal topics follow the voters. This comes before a voter is added, so no controller misses it."""
         for _ in range(ATTEMPTS):
             if (command := internal_replicas.next_command(self.view.image, self.raft.voters)) is None:
+                return
+            await self.submit(command, self.command_timeout_s)
+
+    async def _add_default_replicas(self) -> None:
+        """Add replicas to some of the topics that were created on too few machines. The next round goes on."""
+        for _ in range(ATTEMPTS):
+            if (command := default_replicas.next_command(self.view.image)) is None:
                 return
             await self.submit(command, self.command_timeout_s)
 
@@ -683,8 +692,9 @@ class Controller:
         results: dict[int, metadata.ChangeResult] = {}
         for _ in range(ATTEMPTS):
             fitting = [one for one in request.targets if outdated(self.view.image, one) is None]
-            for lowering in internal_replicas.before_moves(self.view.image, fitting):
-                await self.submit(lowering, timeout_s)
+            for rules in (internal_replicas, default_replicas):
+                for change in rules.before_moves(self.view.image, fitting):
+                    await self.submit(change, timeout_s)
             image = self.view.image
             refused = {at: refusal for at in waiting if (refusal := outdated(image, request.targets[at])) is not None}
             results.update(refused)

@@ -18,7 +18,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_problem
 from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.protocol.reasons import Reason
-from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.protocol.topic_settings import DEFAULT_REPLICATION_FACTOR, TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import mirrors, topic_config, topic_rules
 from penstock.raft.metadata.command import (
@@ -45,7 +45,6 @@ from penstock.raft.metadata.records import config_record
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 
-DEFAULT_REPLICATION_FACTOR = 3
 MAX_REQUEST_ID = 255
 TOPIC_ID_BYTES = 16
 
@@ -72,7 +71,10 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
     if not (request.config.mirror or request.config.restoring):
         _check_quota(image, request.name, len(request.assignments) or request.partitions or 1)
     assigned = _assigned(image, request) if request.assignments else _placed(image, request, seed)
-    config = _storable(image, _as_chosen(_initial_config(request.config, len(assigned[0])), request.config))
+    config = _as_chosen(_initial_config(request.config, len(assigned[0])), request.config)
+    if not (request.assignments or request.replication_factor) and len(assigned[0]) < DEFAULT_REPLICATION_FACTOR:
+        config = topic_rules.awaiting_replicas(config)
+    config = _storable(image, config)
     _check_queues(image, request.name, None, config)
     if not request.assignments:
         _check_live(image, config.min_insync_replicas)

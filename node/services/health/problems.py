@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from penstock.node.cluster.controller.default_replicas import lacks_replicas
 from penstock.node.cluster.controller.internal_replicas import with_too_few_replicas
 from penstock.node.cluster.downtime_checks import has_no_spare_replica
 from penstock.node.services.health import spread
@@ -146,7 +147,7 @@ def partition_problem(
         return "OFFLINE_PARTITION"
     if info.copies(info.isr) < topic.config.min_insync_replicas or _without_room(nodes, topic, info):
         return "UNDER_MIN_ISR"
-    return "UNDER_REPLICATED" if _missing(info) else None
+    return "UNDER_REPLICATED" if _missing(info) or lacks_replicas(topic, info, nodes) else None
 
 
 def _without_room(nodes: Mapping[int, NodeInfo], topic: TopicInfo, info: PartitionInfo) -> list[int]:
@@ -177,6 +178,8 @@ def _partition_problems(
         text = f"refuses writes: only brokers {list(info.isr)} are in sync, the minimum is {minimum}"
         text += "; those of one machine count once" * (len(info.isr) >= minimum)
         text += _why(nodes, _missing(info))
+    elif not _missing(info):
+        text = "was created on fewer than three machines, and does not have its third replica yet"
     else:
         text = f"is not in sync on brokers {_missing(info)}{_why(nodes, _missing(info))}"
     yield pb.HealthProblem(

@@ -6,6 +6,8 @@ It is written as the query of a URL, so that each part may have any character.
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlencode
 
+from penstock.protocol.retention_pause import RETENTION_PAUSED
+
 COPYING, CLOSING = "copying", "closing"
 PROMOTED_FROM = "mirror.promoted.from="
 """The prefix of the entry of TopicConfig.explicit in which a promoted topic remembers its origin."""
@@ -15,7 +17,8 @@ CHOSEN_TOPICS = "mirror.chosen.topics="
 """The prefix of the entry in which a mirrored topic remembers which topics its mirror copies."""
 WITH_USERS = "mirror.chosen.users="
 """The prefix of the entry by which a copy remembers that its mirror keeps users in step."""
-MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS, WITH_USERS)
+MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS, WITH_USERS, RETENTION_PAUSED)
+"""The entries that are no settings. They concern only their own topic, so a mirror does not copy them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -339,6 +339,8 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
 )
 TIER_SETTINGS = tuple(one for one in TOPIC_SETTINGS if one.name.startswith(("remote_", "local_")))
 """The settings of tiered storage. A mirror copies them only to a cluster that has a location of its own."""
+DEFAULT_REPLICATION_FACTOR = 3
+"""The replicas of a topic that names no number, in a cluster with enough machines."""
 FIRST_NODE_COUNT_FOR_TWO = 3
 """From this replication factor on, min_insync_replicas defaults to 2."""
 
@@ -346,8 +348,3 @@ FIRST_NODE_COUNT_FOR_TWO = 3
 def default_min_insync(replication_factor: int) -> int:
     """Return the default of min_insync_replicas."""
     return 2 if replication_factor >= FIRST_NODE_COUNT_FOR_TWO else 1
-
-
-def min_insync_of_copy(value: int, source_factor: int, factor: int) -> int:
-    """Return min_insync_replicas for a copy of a topic. A default rises with the factor, and no value exceeds it."""
-    return min(max(value, default_min_insync(factor)) if value == default_min_insync(source_factor) else value, factor)

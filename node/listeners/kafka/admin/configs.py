@@ -12,7 +12,7 @@ from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from penstock.node.cluster.controller.topics import DEFAULT_REPLICATION_FACTOR, default_factor, factor_of
+from penstock.node.cluster.controller.topics import default_factor, factor_of
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME
 from penstock.node.guard.access.call_rules import GROUP as RESOURCE_GROUP
 from penstock.node.guard.access.call_rules import TOPIC as RESOURCE_TOPIC
@@ -53,7 +53,7 @@ from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_OFFSET_METADATA
 from penstock.protocol.reasons import Reason
-from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.protocol.topic_settings import DEFAULT_REPLICATION_FACTOR, TOPIC_SETTINGS
 from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, MetadataImage, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig, defaults
 from penstock.raft.metadata.topic_rules import has_default_minimum

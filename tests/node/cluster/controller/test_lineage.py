@@ -59,7 +59,7 @@ def test_an_invalid_lineage_is_refused(text):
 def test_a_cluster_with_an_older_node_restores_without_a_lineage():
     world, levels = World.with_nodes(2, level=LINEAGE_LEVEL - 1), []
     world.supported_level = LINEAGE_LEVEL
-    request = CreateTopicRequest(name="t", config=TopicConfig(lineage=OF_A, restoring="backup"))
+    request = CreateTopicRequest(name="t", replication_factor=1, config=TopicConfig(lineage=OF_A, restoring="backup"))
     for node_id in (1, 2):
         world.register(node_id)
         levels.append(level_of(plan_create(world.image, request, B, 0).command))
