@@ -45,6 +45,8 @@ class DeletionEstimate:
     _why_unknown: str = ""
     _before: dict[int, int] = field(default_factory=dict)
     _finished: bool = False
+    has_finishable: bool = False
+    """Whether the topic has records that go sooner once its queues have finished them."""
 
     @classmethod
     async def of(cls, admin: Admin, planned: TopicDescription) -> "DeletionEstimate":
@@ -66,6 +68,11 @@ class DeletionEstimate:
         return DeletionWarning("\n".join(lines), {"deletes": {**self._figures, "is_known": not why}}) if lines else None
 
     @property
+    def deletes_any(self) -> bool:
+        """Whether records may go that the topic has, whatever its queues do."""
+        return bool(self._why_unknown or self._figures["records"] or self._figures["bytes"])
+
+    @property
     def records(self) -> RecordDeletion:
         """The records that may go."""
         return RecordDeletion(None if self._why_unknown else self._before, self._finished)
@@ -80,6 +87,9 @@ class DeletionEstimate:
         leaders = {one.partition: one.leader for one in self.planned.partitions if one.leader is not None}
         if offline := len(self.planned.partitions) - len(leaders):
             self._why_unknown = f"{offline} partition(s) have no leader, and may lose all records"
+        if self._finished:
+            starts = await offsets_at(admin, self.planned.name, "earliest", leaders)
+            self.has_finishable = starts != await offsets_at(admin, self.planned.name, "latest", leaders)
         if starts_compacting:
             await self._count_records(admin, leaders, "latest", "all but the latest of each key")
         elif ms < old_ms:

@@ -74,6 +74,8 @@ class AffectedReaders:
 
     losses: list[ReaderLoss] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
+    read_topics: set[str] = field(default_factory=set)
+    """The topics that a group or a queue is known to read, or that take a queue's dead letters."""
 
     @property
     def document(self) -> dict[str, Any]:
@@ -97,7 +99,7 @@ async def affected_by(settings: Settings, admin: Admin, deletions: Mapping[str, 
     readers = _TopicReaders(admin, deletions.keys())
     await readers.find(settings.timeout_s * TIMEOUT_SHARE)
     losses = [loss for topic, deletion in deletions.items() for loss in readers.losses(topic, deletion)]
-    return AffectedReaders(sorted(losses, key=lambda loss: loss[:4]), sorted(readers.unknown))
+    return AffectedReaders(sorted(losses, key=lambda loss: loss[:4]), sorted(readers.unknown), readers.used)
 
 
 class _TopicReaders:
@@ -114,17 +116,18 @@ class _TopicReaders:
         self._logs: dict[str, dict[int, range]] = {}
         """The offsets of each partition. A deleted topic has no partitions; one that did not answer has no entry."""
         self.unknown: list[str] = []
+        self.used: set[str] = set()
 
     async def find(self, timeout_s: float) -> None:
         """Ask the coordinators, and then the leaders of the topics that are in use. Each step has the timeout."""
         self._deadline_s = asyncio.get_running_loop().time() + timeout_s
         await asyncio.gather(self._find_groups(), self._find_queues(), self._check_rights())
-        used = {one.topic for group in self._groups for one in group.partitions}
+        self.used = {one.topic for group in self._groups for one in group.partitions}
         for queue in self._all_queues:
-            used.update(queue.topics, [queue.settings.dead_letter_topic or ""])
+            self.used.update(queue.topics, [queue.settings.dead_letter_topic or ""])
         letters = {name for queue in self._queues if (name := queue.summary.settings.dead_letter_topic)}
         self._deadline_s = asyncio.get_running_loop().time() + timeout_s
-        await asyncio.gather(*map(self._find_logs, sorted(used & self._topics | letters)))
+        await asyncio.gather(*map(self._find_logs, sorted(self.used & self._topics | letters)))
 
     @asynccontextmanager
     async def _asking(self, question: str) -> AsyncIterator[None]:

@@ -304,7 +304,7 @@ def alter(  # noqa: PLR0913  the options of the command
     """Change settings of a topic, or its replication factor.
 
     If the new settings delete records, it says how many at most, and which groups and queues would lose some.
-    It asks if you have typed it, but not in a script.
+    It asks if you have typed it. A script needs --yes, unless the topic's groups and queues have read them all.
 
     \b
     Examples:
@@ -323,9 +323,11 @@ def alter(  # noqa: PLR0913  the options of the command
             goal = ReplicationFactor(await admin.describe_topic(topic_name), replication_factor)
             return await reach(settings, admin, goal, wait=wait)
         changed = await admin.alter_topic(topic_name, values, reset=reset or (), validate_only=True)
-        deleted = await _warn_of_deletions(settings, admin, changed)
+        deleted, may_be_unread = await _warn_of_deletions(settings, admin, changed)
         if not settings.dry_run:
-            if deleted is not None:
+            if may_be_unread:
+                confirm(settings, "Records that may be unread would be deleted for good. Change the settings?")
+            elif deleted is not None:
                 confirm_if_typed(settings, "Deleted records do not come back. Change the settings?")
             changed = await admin.alter_topic(topic_name, values, reset=reset or ())
         _show_changed(settings, changed, "changed", dry="could be changed", more=deleted)
@@ -410,15 +412,22 @@ async def _affected_by_deleting(settings: Settings, topics: Sequence[str]) -> Af
         return await affected_by(settings, admin, dict.fromkeys(topics, RecordDeletion(whole_topic=True)))
 
 
-async def _warn_of_deletions(settings: Settings, admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
+async def _warn_of_deletions(
+    settings: Settings, admin: Admin, planned: TopicDescription
+) -> tuple[DeletionWarning | None, bool]:
+    """Say what new settings delete. Return that, and whether a record may go that is not known to be read."""
     estimate = await DeletionEstimate.of(admin, planned)
     if (warning := estimate.warning) is None:
-        return None
+        return None, False
     if not settings.dry_run or settings.format is Format.TSV:
         say(warning.text)
     affected = await affected_by(settings, admin, {planned.name: estimate.records})
     affected.warn(settings)
-    return warning._replace(document=warning.document | affected.document)
+    if affected.unknown:
+        may_be_unread = bool(affected.losses) or estimate.deletes_any or estimate.has_finishable
+    else:
+        may_be_unread = bool(affected.losses) or (estimate.deletes_any and planned.name not in affected.read_topics)
+    return warning._replace(document=warning.document | affected.document), may_be_unread
 
 
 def _confirm_moved(settings: Settings, moved: "KeyRemappingWarning") -> None:

@@ -10,7 +10,7 @@ import typer
 
 from penstock.client import Admin, TopicPartition, blocking
 from penstock.client.backup.restore.restore_job import RestoreJob
-from penstock.client.cli.topics import deletions
+from penstock.client.cli.topics import deletions, readers
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
@@ -66,19 +66,19 @@ def kept(admin, topic):
 # ---- settings
 
 
-def test_a_script_is_told_what_retention_deletes_and_is_not_asked(shell, admin, topic):
+def test_a_script_is_told_what_retention_deletes(shell, admin, topic):
     told = f"this change deletes from topic {topic} up to 6 of 10 records, by their age"
     assert told in shell.run("topic", "alter", "--topic", topic, *A_DAY, "--dry-run").out
     assert told in shell.run("topic", "alter", topic, *A_DAY, "--dry-run", "--format", "tsv").err
     assert "deletes" not in shell("topic", "alter", topic, "--config", f"retention_ms={3 * DAY_MS}")
-    assert told in shell.run("topic", "alter", topic, *A_DAY).err
+    assert told in shell.run("topic", "alter", topic, *A_DAY, "--yes").err
     wait_until(lambda: kept(admin, topic)[0] == 4)
     assert "deletes" not in shell("topic", "alter", topic, "--config", "max_batch_bytes=4096")
 
 
 def test_the_bytes_that_go_are_at_most_those_that_were_told(shell, admin, topic):
     _, size = kept(admin, topic)
-    told = shell("topic", "alter", topic, "--config", f"retention_bytes={size // 4}")["deletes"]
+    told = shell("topic", "alter", topic, "--config", f"retention_bytes={size // 4}", "--yes")["deletes"]
     assert told == {"records": None, "bytes": size - 2 * (size // 4), "is_known": True}
     assert size - wait_until(lambda: kept(admin, topic), lambda left: left[0] == 6)[1] <= told["bytes"]
 
@@ -107,7 +107,7 @@ def test_a_person_is_asked_and_may_say_no(shell, admin, topic, monkeypatch):
 
 
 @pytest.mark.parametrize(("is_typed", "variable"), [(False, ""), (True, "0.12")])
-def test_a_script_on_a_terminal_is_warned_and_not_asked(shell, admin, topic, monkeypatch, is_typed, variable):
+def test_a_script_on_a_terminal_is_not_asked_about_what_was_read(shell, admin, topic, monkeypatch, is_typed, variable):
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
     monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: is_typed)
     monkeypatch.setenv("PENSTOCK_COMPAT", variable)
@@ -115,6 +115,8 @@ def test_a_script_on_a_terminal_is_warned_and_not_asked(shell, admin, topic, mon
     admin.create_queue(topic, dead_letter_topic=topic)
     assert "will not find the dead letters" in shell.run("queue", "alter", topic, "--no-dead-letter-topic").err
     assert not admin.describe_queue(topic).summary.settings.dead_letter_topic
+    admin.alter_offsets(f"{topic}-reader", {TopicPartition(topic, at): 5 for at in (0, 1)})
+    monkeypatch.setattr(readers, "TIMEOUT_SHARE", 2)  # a busy machine may stall
     assert "up to 6 of 10 records" in shell.run("topic", "alter", topic, *A_DAY).err
     assert admin.describe_topic(topic).config.retention_ms == DAY_MS
 

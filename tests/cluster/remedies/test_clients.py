@@ -151,7 +151,7 @@ def test_old_records_stay(operator: Operator) -> None:
     described = operator.type("penstock topic describe", "events")
     assert "retention_ms" in described
     assert "cleanup_policy" in described
-    operator.run(f"penstock topic alter events --config retention_ms={7 * day_ms}")
+    operator.run(f"penstock topic alter events --config retention_ms={7 * day_ms} --yes")
     wait_until(partial(operator.read, "events"), lambda values: values == ["future", "behind", "new"])
     operator.type("penstock topic trim", "events", "--before", 2)
     wait_until(partial(operator.read, "events"), lambda values: values == ["new"])
