@@ -16,12 +16,15 @@ from penstock.protocol.limits import (
 )
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.reasons import Reason
+from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.v1 import topic_service_pb2 as pb
 
 ConfigValue: TypeAlias = str | int | float | bool | None
 DurationField: TypeAlias = str
 """The name of a Duration in v1.TopicConfig."""
+_Note: TypeAlias = TopicLineage | RetentionPause
+"""What restores and copies pass among the settings."""
 T = TypeVar("T")
 
 _SETTINGS = {
@@ -34,16 +37,18 @@ _KAFKA_FOR_EVER = 2**63 - 1
 _TRUTH = {"true": True, "1": True, "yes": True, "on": True, "false": False, "0": False, "no": False, "off": False}
 
 
-def config_message(config: Mapping[str, ConfigValue | TopicLineage] | None) -> pb.TopicConfig:
+def config_message(config: Mapping[str, ConfigValue | _Note] | None) -> pb.TopicConfig:
     """Make the message for these settings. Raises InvalidRequestError for an unknown name or an invalid value.
 
-    Settings with the value "none" (unlimited) are left out: see `names_of_none`. A restore passes the topic's lineage
-    among the settings.
+    Settings with the value "none" (unlimited) are left out: see `names_of_none`.
     """
     message = pb.TopicConfig()
     for name, value in (config or {}).items():
         if isinstance(value, TopicLineage):
             message.lineage = str(value)
+            continue
+        if isinstance(value, RetentionPause):
+            message.explicit.append(value.entry)
             continue
         setting = _known(name)
         if setting.type is not SettingType.DURATION:
@@ -67,9 +72,9 @@ def named_as(names: Iterable[str]) -> Iterator[None]:
         raise InvalidRequestError(error.reason, message, error.metadata) from None
 
 
-def names_of_none(config: Mapping[str, ConfigValue | TopicLineage] | None) -> list[DurationField]:
+def names_of_none(config: Mapping[str, ConfigValue | _Note] | None) -> list[DurationField]:
     """Return the API's names of the settings given as "none". That is their default, so they are reset, not set."""
-    named = [(_known(name), value) for name, value in (config or {}).items() if not isinstance(value, TopicLineage)]
+    named = [(_known(name), value) for name, value in (config or {}).items() if not isinstance(value, _Note)]
     return [setting.field for setting, value in named if _is_none(setting, value)]
 
 

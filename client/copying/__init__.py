@@ -1,1 +1,1 @@
-"""Copies a topic into one with another number of partitions: `penstock topic copy`."""
+"""`penstock topic copy`, and the rules for every topic that is made from another: replicas, retention and denials."""

@@ -12,10 +12,14 @@ from typing import NamedTuple
 
 from penstock.client.admin import Admin
 from penstock.client.admin.descriptions import TopicConfig, TopicDescription
+from penstock.client.checks import MAX_OFFSET
+from penstock.client.clock import SystemClock
 from penstock.client.consumer import Consumer
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.copying.gaps import CopyGaps
 from penstock.client.copying.merge_queue import TimestampMergeQueue
+from penstock.client.copying.replicas import factor_to_name, min_insync_of_copy, present_factor
+from penstock.client.copying.retention import pause_for
 from penstock.client.errors import (
     BufferFullError,
     InvalidRequestError,
@@ -260,14 +264,27 @@ async def _create(
     if "delete" not in source.config.cleanup_policy and (source.config.retention_ms or source.config.retention_bytes):
         del config["retention_ms"], config["retention_bytes"]  # only programs for Kafka may set them there
         notes.append(f"the retention of {source.name} has no effect with its cleanup_policy, and is not copied")
-    created = await admin.create_topic(
-        name, partitions or len(source.partitions), source.replication_factor, config, validate_only=validate_only
-    )
+    count, factor = partitions or len(source.partitions), present_factor(source)
+    if config.get("retention_bytes") and count < len(source.partitions):  # the limit is for each partition
+        config["retention_bytes"] = min(-(-source.config.retention_bytes * len(source.partitions) // count), MAX_OFFSET)
+    if min_insync_of_copy(source.config.min_insync_replicas, factor, factor) is None:
+        del config["min_insync_replicas"]
+    if pause := await pause_for(admin, source.name, source.config, SystemClock().wall_ms()):
+        config["pause"] = pause
+    named = await _named_factor(admin, name, factor)
+    created = await admin.create_topic(name, count, named, config, validate_only=validate_only)
     changed = [f"--config {setting}={value}" for setting, value in deferred.items()
                if value != getattr(created.config, setting)]  # fmt: skip
     text = f"some settings of {source.name} would change or refuse old records. Set them when the copy is complete: "
     text += command_line("penstock topic alter", name, options=" ".join(changed))
     return CopyTargetTopic(created, is_new=True, notes=(*notes, text) if changed else tuple(notes))
+
+
+async def _named_factor(admin: Admin, name: str, factor: int) -> int | None:
+    """Return the factor to ask for. The operator's default for new topics may be below the source's."""
+    if factor_to_name(factor) or factor > (await admin.create_topic(name, 1, validate_only=True)).replication_factor:
+        return factor
+    return None
 
 
 # Former names, which programs may still import.

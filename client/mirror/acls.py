@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
-from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text
+from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text, kept_note
+from penstock.client.copying.denials import concerns, lacking_denials
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.topics import TopicAction, TopicPlan, TopicSelection
@@ -212,6 +213,39 @@ class AclAdder:
             self._tell(printable(note))
 
 
+class DenialAdder:
+    """What a mirror that copies no ACLs still does: a topic that gets another name keeps its denials.
+
+    The operator's own ACLs for the topic have its name at the source, so they would not protect the copy.
+    """
+
+    def __init__(self, source: MirrorSource, target: Admin, tell: Callable[[str], None]) -> None:
+        self._source = source
+        self._target = target
+        self._tell = tell
+
+    async def prepare(self, plans: Sequence[TopicPlan]) -> dict[str, str]:
+        """Add the denials of renamed topics that are new. Return why one must not be created yet, by its name here."""
+        new = {one.source.name: one.name for one in plans if one.source and one.action is TopicAction.CREATE}
+        renamed = {name: here for name, here in new.items() if name != here}
+        try:
+            if renamed and (await self._target.identity()).access_control:
+                await self._cover(renamed)
+        except (MirrorError, PenstockError) as error:
+            return dict.fromkeys(renamed.values(), f"its denials must come first: {error}")
+        return {}
+
+    async def _cover(self, names: Mapping[str, str]) -> None:
+        found, _ = await self._source.acls()
+        denials = [one for acl in found if acl.denies and not _problem(acl) for one in _for_certificates(acl)]
+        existing = await self._target.list_acls() if any(spelled_out(denials, names)) else []
+        lacking = [acl for name, here in names.items() for acl in lacking_denials(denials, name, existing, here)]
+        _check_room(existing, lacking)
+        await _add(self._target, lacking)
+        for acl in lacking:
+            self._tell(printable(kept_note(acl)))
+
+
 def held_back(error: Exception, found: Iterable[Acl], names: Mapping[str, str], known: Iterable[Acl]) -> dict[str, str]:
     """Return why new topics must wait after their ACLs could not be copied. Only those with denials have to."""
     waiting: Iterable[str] = names.values()
@@ -312,7 +346,7 @@ def spelled_out(acls: Iterable[Acl], topics: Collection[str]) -> Iterator[Acl]:
     """Yield what the ACLs say about these topics, without patterns."""
     for acl in (acl for acl in acls if acl.resource_type == "topic"):
         if _is_pattern(acl):
-            yield from (replace(acl, resource_name=name, prefixed=False) for name in topics if _concerns(acl, name))
+            yield from (replace(acl, resource_name=name, prefixed=False) for name in topics if concerns(acl, name))
         elif acl.resource_name in topics:
             yield acl
 
@@ -375,12 +409,12 @@ class TopicRenaming:
         if not _is_pattern(acl):
             here = self._names.get(acl.resource_name)
             return self._for_later(acl) if here is None else [replace(acl, resource_name=here)]
-        target_names = {here for name, here in self._names.items() if _concerns(acl, name)}
+        target_names = {here for name, here in self._names.items() if concerns(acl, name)}
         if not target_names:
             return self._for_later(acl)
         if self.prefix is not None:
             return [self._with_prefix(acl)]
-        if target_names == {here for here in self._names_here if _concerns(acl, here)}:
+        if target_names == {here for here in self._names_here if concerns(acl, here)}:
             return [acl]
         return self.one_by_one(acl)
 
@@ -389,7 +423,7 @@ class TopicRenaming:
         if self.prefix or not self.later.include_all(acl):
             return []
         if _is_pattern(acl):
-            return [] if any(_concerns(acl, here) for here in self._names_here) else [acl]
+            return [] if any(concerns(acl, here) for here in self._names_here) else [acl]
         return [] if acl.resource_name in self._names_here else [acl]
 
     def goes_beyond(self, translated: Acl) -> bool:
@@ -399,7 +433,7 @@ class TopicRenaming:
 
     def one_by_one(self, acl: Acl) -> list[Acl]:
         """Return an ACL for each mirrored topic that a pattern concerns at the source."""
-        target_names = sorted(here for name, here in self._names.items() if _concerns(acl, name))
+        target_names = sorted(here for name, here in self._names.items() if concerns(acl, name))
         return [replace(acl, resource_name=here, prefixed=False) for here in target_names]
 
     def denying(self, acl: Acl, allowed: Collection[Acl]) -> list[Acl]:
@@ -428,13 +462,9 @@ def _prefix_of(pattern: Acl) -> str:
     return pattern.resource_name if pattern.prefixed else ""
 
 
-def _concerns(acl: Acl, name: str) -> bool:
-    return name.startswith(acl.resource_name) if acl.prefixed else acl.resource_name in {name, ANY}
-
-
 def _topics_matched(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
     patterns = [acl for acl in acls if acl.resource_type == "topic" and _is_pattern(acl)]
-    return {name for acl in patterns for name in topics if _concerns(acl, name)}
+    return {name for acl in patterns for name in topics if concerns(acl, name)}
 
 
 def limits(denying: Acl, allowing: Acl) -> bool:
@@ -444,7 +474,7 @@ def limits(denying: Acl, allowing: Acl) -> bool:
     if denying.resource_type != allowing.resource_type or are_different_users:
         return False
     operations = {"all", denying.operation, *_IMPLIED_BY.get(denying.operation, ())}
-    names_overlap = _concerns(denying, allowing.resource_name) or _concerns(allowing, denying.resource_name)
+    names_overlap = concerns(denying, allowing.resource_name) or concerns(allowing, denying.resource_name)
     return names_overlap and (denying.operation == "all" or allowing.operation in operations)
 
 
@@ -500,7 +530,7 @@ def _write_denial_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str,
 def denies_writing(acl: Acl, topics: Collection[str]) -> bool:
     """Return whether an ACL stops producers of one of these topics."""
     is_denial = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
-    return is_denial and any(_concerns(acl, name) for name in topics)
+    return is_denial and any(concerns(acl, name) for name in topics)
 
 
 def promotion_notes(here: Iterable[Acl], promoted: Collection[str]) -> list[str]:

@@ -42,6 +42,7 @@ from penstock.client.mirror.topics import (
     TopicSelection,
     check_names,
     config_of,
+    named_factor,
     plan_topics,
     replication_factor_of,
     resets_for,
@@ -291,7 +292,7 @@ class _PreviewJob:
             request = topic_service_pb2.CreateTopicRequest(
                 name=topic.name,
                 partitions=topic.partitions,
-                replication_factor=topic.replication_factor,
+                replication_factor=named_factor(self._options.topics, topic.replication_factor),
                 config=config_of(source, self._options.topics, topic.replication_factor, can_tier=self._can_tier),
                 validate_only=True,
             )

@@ -18,7 +18,7 @@ from penstock.client.admin.topic_config import names_of_none
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.errors import is_retriable, is_unknown
-from penstock.client.mirror.acls import AclAdder
+from penstock.client.mirror.acls import AclAdder, DenialAdder
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.ends import source_logs
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
@@ -39,6 +39,7 @@ from penstock.client.mirror.topics import (
     TopicSelection,
     check_names,
     config_of,
+    named_factor,
     plan_topics,
     replication_factor_of,
     tier_note,
@@ -151,6 +152,7 @@ class MirrorRunner:
         self._access: UserFollower | AclAdder | None = AclAdder(source, target, tell) if options.with_acls else None
         if options.with_users:
             self._access = UserFollower(source, target, tell, partial(self._leave_out, "users"))
+        self._denials = DenialAdder(source, target, tell)
         self._copier: RecordCopier | None = None
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
@@ -373,7 +375,7 @@ class MirrorRunner:
 
     async def _after_their_acls(self, plans: list[TopicPlan]) -> tuple[list[TopicPlan], bool]:
         """Copy the ACLs of new topics. Return the plans, and whether a topic in them now waits for its ACLs."""
-        reasons = {} if self._access is None else await self._access.prepare(plans)
+        reasons = await (self._access or self._denials).prepare(plans)
         return [
             replace(one, action=TopicAction.WAIT, note=f"topic {one.name} is not copied yet: {reasons[one.name]}")
             if one.action is TopicAction.CREATE and one.name in reasons
@@ -489,13 +491,14 @@ class MirrorRunner:
 
     def _creation(self, name: str, source: SourceTopic, machines: int) -> topic_service_pb2.CreateTopicRequest:
         factor = replication_factor_of(source, self._options.topics, machines)
+        named, config = named_factor(self._options.topics, factor), self._config(source, factor)
         return topic_service_pb2.CreateTopicRequest(
-            name=name, partitions=source.partitions, replication_factor=factor, config=self._config(source, factor)
+            name=name, partitions=source.partitions, replication_factor=named, config=config
         )
 
     async def _create(self, name: str, source: SourceTopic, cluster_id: str, machines: int) -> TargetTopic:
         request = self._creation(name, source, machines)
-        factor = request.replication_factor
+        factor = replication_factor_of(source, self._options.topics, machines)
         origin = MirrorOrigin(cluster_id, source.name, source.topic_id)
         topic = await self._target.create_copy(request, MirrorSetting(origin, next(self._tokens)))
         self._configs[topic.topic_id] = self._config(source, factor)

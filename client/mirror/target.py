@@ -11,8 +11,10 @@ from typing import Any, Literal
 from penstock.client.admin import quotas
 from penstock.client.admin.access import Acl, acl_message
 from penstock.client.admin.calls import PAGE_SIZE
+from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.clock import Clock
+from penstock.client.copying.retention import pause_for
 from penstock.client.errors import UnknownGroupError, is_unknown
 from penstock.client.mirror.partition import STATE_TIMEOUT_MS
 from penstock.client.mirror.topics import TargetTopic, promoted_from, resets_for
@@ -110,6 +112,8 @@ class MirrorTarget(BackupAdmin):
             request.reset.extend(["mirror", CHOSEN_TOPICS, *[WITH_USERS] * topic.follows_users])
             request.config.explicit.append(promoted_from(topic.setting.origin))
             request.config.explicit.extend(one for one in topic.explicit if one.startswith(PROMOTED_AT))
+            if pause := await pause_for(self, topic.name, config_of(topic.config), self.clock.wall_ms()):
+                request.config.explicit.append(pause.entry)
             if topic.lineage.is_final:
                 request.config.lineage = str(topic.lineage)
         try:

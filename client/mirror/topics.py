@@ -17,6 +17,8 @@ from itertools import takewhile
 
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.admin.topic_config import ConfigValue, config_message, names_of_none
+from penstock.client.admin.topic_requests import topic_of
+from penstock.client.copying.replicas import factor_of_copy, factor_to_name, min_insync_of_copy, present_factor
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
@@ -31,7 +33,7 @@ from penstock.protocol.mirror_setting import (
     MirrorOrigin,
     MirrorSetting,
 )
-from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS, min_insync_of_copy
+from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
 
@@ -83,7 +85,7 @@ class TopicSelection:
     config: Mapping[str, ConfigValue] = field(default_factory=dict)
     """Settings that replace those of the source."""
     replication_factor: int | None = None
-    """With None, copies get the source's factor, or as many replicas as this cluster can have."""
+    """With None, see `factor_of_copy`."""
 
     def __post_init__(self) -> None:
         """Check the selection. Raises MirrorError and InvalidRequestError."""
@@ -148,7 +150,7 @@ class TargetTopic:
             topic.name,
             topic.topic_id,
             len(topic.partitions),
-            topic.replication_factor,
+            present_factor(topic_of(topic)),
             config.mirror,
             tuple(config.explicit),
             config,
@@ -355,7 +357,12 @@ def check_names(selection: TopicSelection, plans: Sequence[TopicPlan], cluster: 
 
 def replication_factor_of(source: SourceTopic, selection: TopicSelection, machines: int) -> int:
     """Return how many replicas a new copy gets."""
-    return selection.replication_factor or max(1, min(source.replication_factor, machines))
+    return selection.replication_factor or factor_of_copy(source.replication_factor, machines)
+
+
+def named_factor(selection: TopicSelection, factor: int) -> int:
+    """Return what the request for a new copy with this many replicas says of them. 0 leaves it to the cluster."""
+    return selection.replication_factor or factor_to_name(factor) or 0
 
 
 def config_of(
@@ -367,10 +374,11 @@ def config_of(
     config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
-        wanted = config.min_insync_replicas
-        if "min_insync_replicas" not in config.explicit:
-            wanted = min_insync_of_copy(wanted, source.replication_factor, replication_factor)
-        config.min_insync_replicas = min(wanted, replication_factor)
+        if minimum := min_insync_of_copy(config.min_insync_replicas, source.replication_factor, replication_factor):
+            config.min_insync_replicas = minimum
+        else:
+            config.ClearField("min_insync_replicas")
+            config.explicit[:] = [one for one in config.explicit if one != "min_insync_replicas"]
     if source.lineage.ancestors and source.lineage.is_final:
         config.lineage = str(source.lineage)
     # Drop what the operator overrides or sets to "none".

@@ -18,6 +18,7 @@ from penstock.client.backup.errors import BackupError, UnsavedLogError
 from penstock.client.backup.formats.backup_format import LostOffsets, TopicBackup
 from penstock.client.backup.formats.log_end import LogEnd, LogId
 from penstock.client.backup.tiers.carried_logs import NOTHING, carried
+from penstock.client.copying.replicas import present_factor
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.topic_settings import TIER_SETTINGS
 
@@ -117,7 +118,7 @@ class TopicSaver:
         return TopicBackup(
             topic.name,
             topic.topic_id.hex(),
-            topic.replication_factor,
+            present_factor(topic),
             _saved_config(topic),
             tuple(self.logs.saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
             lineage=str(self._leaders.topics.get(topic.topic_id, topic).lineage),

@@ -14,6 +14,11 @@ def acl_text(acl: Acl) -> str:
     return f"{'denies' if acl.denies else 'allows'} {acl.principal!r} {acl.operation.upper()} on {resource}{host}"
 
 
+def kept_note(denial: Acl) -> str:
+    """Return the sentence about a denial that a topic gets from the topic that it is made from."""
+    return f"as for its source, an ACL {acl_text(denial)}. If that is not wanted, use `penstock acl remove`"
+
+
 def wildcard_warning(added: Iterable[Acl], present: Iterable[Acl], node: Identity) -> str | None:
     """Return a warning if an `added` ACL for `User:*` admits callers without a login, and none for them decides it."""
     added = list(added)

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
-from penstock.client.admin.access import Acl, acl_of
+from penstock.client.admin.access import Acl, acl_message, acl_of
 from penstock.client.backup.plans.acl_text import acl_text
 from penstock.client.backup.plans.state_kinds import (
     ACLS,
@@ -91,6 +91,12 @@ def acl_name(record: pb.AclRecord) -> str:
 def added_acls(commands: Iterable[pb.MetadataCommand]) -> list[Acl]:
     """Return the ACLs that these commands add."""
     return [_acl(record) for command in commands for record in command.alter_acls.add]
+
+
+def acl_command(acl: Acl) -> pb.MetadataCommand:
+    """Return the command that adds an ACL."""
+    record = pb.AclRecord(**{one.name: value for one, value in acl_message(acl).ListFields()})
+    return pb.MetadataCommand(alter_acls=pb.AlterAcls(add=[record]))
 
 
 def _acl(record: pb.AclRecord) -> Acl:

@@ -16,16 +16,17 @@ from penstock.client.backup.formats.backup_format import (
     empty_batches,
 )
 from penstock.client.backup.plans.backup_plan import absent, chosen
+from penstock.client.copying.replicas import min_insync_of_copy
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.health_advice import SKIPPING as SKIPPING
 from penstock.protocol.lineage import LineageGap, TopicLineage
 from penstock.protocol.payload import check_payload
-from penstock.protocol.topic_settings import min_insync_of_copy
 
 MAX_REQUEST_BYTES = 4 * 1024 * 1024
 """The maximum size of the batches in one request. A single batch may exceed it."""
+_LIMITS = ("retention_ms", "retention_bytes", "finished_retention_ms")
 
 
 class TopicToRestore(NamedTuple):
@@ -33,6 +34,13 @@ class TopicToRestore(NamedTuple):
 
     topic: TopicBackup
     name: str
+
+    @property
+    def lifted_limits(self) -> dict[str, Any]:
+        """The retention that the topic does not get. One with another name is there to keep what the backup has."""
+        limits = {name: self.topic.config.get(name) for name in _LIMITS if self.name != self.topic.name}
+        limits["retention_bytes"] = limits.get("retention_bytes") or None  # 0 is no limit
+        return {name: value for name, value in limits.items() if value is not None}
 
 
 class PartitionToRestore(NamedTuple):
@@ -122,12 +130,12 @@ def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[
     return result
 
 
-def config_of(topic: TopicBackup, replication_factor: int, changes: Mapping[str, str], mark: str) -> dict[str, Any]:
+def config_of(target: TopicToRestore, replication_factor: int, changes: Mapping[str, str], mark: str) -> dict[str, Any]:
     """Return the settings of a new topic that is restored with this replication factor. For `mark`, see `mark_of`."""
-    config = {name: value for name, value in topic.config.items() if value is not None}
-    config["min_insync_replicas"] = min_insync_of_copy(
-        config["min_insync_replicas"], topic.replication_factor, replication_factor
-    )
+    topic, lifted = target.topic, target.lifted_limits
+    minimum = min_insync_of_copy(topic.config["min_insync_replicas"], topic.replication_factor, replication_factor)
+    saved = {**topic.config, "min_insync_replicas": minimum}
+    config = {name: value for name, value in saved.items() if value is not None and name not in lifted}
     return config | lineage_config(topic) | dict(changes) | {"restoring": mark}
 
 

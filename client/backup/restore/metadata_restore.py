@@ -13,11 +13,11 @@ from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError, some
 from penstock.client.backup.formats.backup_format import TopicBackup
-from penstock.client.backup.plans.acl_text import ANYONE, wildcard_warning
+from penstock.client.backup.plans.acl_text import ANYONE, kept_note, wildcard_warning
 from penstock.client.backup.plans.cluster_history import ClusterHistory, has_foreign_topics, history_of
 from penstock.client.backup.plans.metadata_plan import (
     MetadataEntries,
-    acl_name,
+    acl_command,
     added_acls,
     added_names,
     counter_commands,
@@ -30,6 +30,7 @@ from penstock.client.backup.plans.restore_options import RestoreOptions, Restore
 from penstock.client.backup.plans.restore_plan import TopicToRestore
 from penstock.client.backup.plans.schema_plan import SchemaAdditions, SchemaPlanner, deleted_versions
 from penstock.client.backup.plans.state_kinds import ACLS, PREFIX_QUOTAS, PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
+from penstock.client.copying.denials import lacking_denials
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.failures import UnknownCallError
 from penstock.internal.v1.metadata_pb2 import AlterAcls, MetadataCommand
@@ -73,7 +74,9 @@ class MetadataRestore:
             self._saved = MetadataEntries(entries)
         except DecodeError as error:
             raise BackupError(f"the backup's users, ACLs, limits and schemas cannot be read: {error}") from error
-        if not (entries if self._options.with_metadata else self._saved.last_schema_id or denials(self._saved)):
+        is_renaming = any(topic.name != name for topic, name in targets)
+        matters = entries if self._options.with_metadata else self._saved.last_schema_id or denials(self._saved)
+        if not (matters or is_renaming):
             return
         answer = await self._cluster.latest_metadata()
         self._present, self._supports_prefix_quotas = MetadataEntries(answer.entries), answer.supports_prefix_quotas
@@ -100,7 +103,7 @@ class MetadataRestore:
             commands = self._denials_of_targets() if kind is ACLS else []
             self._leave_out(kind, kind.name, self._saved.commands[kind], commands)
         if kind is ACLS:
-            self._note_lost_denials(commands)
+            commands = [*commands, *self._lacking_denials(commands)]
             await self._note_wildcards(commands)
         self._planned[kind] = commands
         await self._send(kind, validate_only=True)
@@ -147,15 +150,14 @@ class MetadataRestore:
             and not any(covers(acl, topic.name) for topic in self._other_topics)
         ]
 
-    def _note_lost_denials(self, planned: Iterable[MetadataCommand]) -> None:
-        saved = denials(self._saved)
-        after = denials(MetadataEntries(one.SerializeToString() for one in planned)) + denials(self._present)
-        for topic, name in self._targets:
-            denied = {(one.principal, one.host, one.operation) for one in after if covers(one, name)}
-            before = (one for one in saved if covers(one, topic.name))
-            if lost := [acl_name(one) for one in before if (one.principal, one.host, one.operation) not in denied]:
-                text = f"warning: topic {name} may be open to more users than in the backup, where an ACL {some(lost)}"
-                self._result.notes.append(f"{text}. See `penstock acl list`")
+    def _lacking_denials(self, planned: Iterable[MetadataCommand]) -> list[MetadataCommand]:
+        """Return those with which each restored topic denies all that its source did, or does in this cluster."""
+        present = added_acls(self._present.commands[ACLS])
+        before = [acl for acl in (*added_acls(self._saved.commands[ACLS]), *present) if acl.denies]
+        after = [acl for acl in (*present, *added_acls(planned)) if acl.denies]
+        lacking = [acl for topic, name in self._targets for acl in lacking_denials(before, topic.name, after, name)]
+        self._result.notes += [kept_note(acl) for acl in lacking]
+        return [*map(acl_command, lacking)]
 
     async def _note_wildcards(self, planned: Iterable[MetadataCommand]) -> None:
         """Warn if this cluster admits callers without a login. A backup does not say whether its cluster did."""

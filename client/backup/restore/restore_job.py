@@ -65,10 +65,13 @@ from penstock.client.backup.restore.queue_restore import QueueRestore, queue_nam
 from penstock.client.backup.restore.restore_room import RestoreRoom
 from penstock.client.backup.tiers.tier_job import attach_restored, row_of_format_1
 from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.client.copying.replicas import factor_of_copy, factor_to_name
+from penstock.client.copying.retention import pause_for
 from penstock.client.errors import UnknownGroupError
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
+from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 
@@ -255,13 +258,18 @@ class RestoreJob:
             self.say(f"{skipped} may be intact, and may be pruned with backup {name}: {error}")
 
     async def _open(self, target: TopicToRestore, restore: _Restore) -> None:
-        """Open a complete topic to producers, with its final lineage."""
+        """Open a complete topic to producers, with its final lineage. Its records have not aged in the backup."""
         lost = [one for one in restore.reader.lost if one.topic == target.name]
         if (begun := restore.present.get(target.name)) is not None:  # what that run skipped may be mended by now
             lost += at_risk(target, skips_damaged=SKIPPING in begun.config.restoring)
-        await self._cluster.alter_topic(
-            target.name, with_damage(lineage_config(target.topic), lost), reset=["restoring"]
+        config, now_ms = with_damage(lineage_config(target.topic), lost), self._cluster.now_ms()
+        settings, away_ms = (
+            (await self._cluster.describe_topic(target.name)).config,
+            now_ms - restore.manifest.created_ms,
         )
+        if pause := await pause_for(self._cluster, target.name, settings, now_ms, away_ms):
+            config["pause"] = pause
+        await self._cluster.alter_topic(target.name, config, reset=["restoring"])
 
     async def _steps(self, restore: _Restore) -> dict[kinds.StateKind, _Step]:
         metadata = await self._load_metadata(restore)
@@ -412,15 +420,21 @@ class RestoreJob:
     ) -> None:
         brokers = await self._cluster.list_brokers()
         machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
-        for topic, name in to_restore:
-            factor = options.replication_factor or min(topic.replication_factor, machines)
+        for target in to_restore:
+            topic, name = target
+            factor = options.replication_factor or factor_of_copy(topic.replication_factor, machines)
             if validate_only and factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
-            risk = at_risk(TopicToRestore(topic, name), skips_damaged=options.skips_damaged)
-            config = with_damage(config_of(topic, factor, options.config, mark(topic)), risk)
+            risk = at_risk(target, skips_damaged=options.skips_damaged)
+            config = with_damage(config_of(target, factor, options.config, mark(topic)), risk)
             if options.attaches and has_tier(topic):
                 config["remote_storage"] = True
-            await self._cluster.create_topic(name, len(topic.partitions), factor, config, validate_only=validate_only)
+            named = options.replication_factor or factor_to_name(factor)
+            created = await self._cluster.create_topic(
+                name, len(topic.partitions), named, config, validate_only=validate_only
+            )
+            if validate_only:
+                self.result.notes += _lifted_notes(target, created)
 
     # ---- records
 
@@ -573,6 +587,15 @@ async def _schema_ids(restore: _Restore, saved: MetadataEntries, wanted: Collect
         own = {one for (subject, _), one in saved.versions.items() if subject in subjects}
         unread |= {one: topic.name for one in wanted if one in own or (not own and topic.name in used.values())}
     return unread | used
+
+
+def _lifted_notes(target: TopicToRestore, created: TopicDescription) -> list[str]:
+    """Say how a renamed topic gets the retention that it was restored without."""
+    lifted = [f"{name}={value}" for name, value in target.lifted_limits.items() if not getattr(created.config, name)]
+    if not lifted or "delete" not in created.config.cleanup_policy:
+        return []
+    alter = command_line("penstock topic alter", target.name, options=" ".join(f"--config {one}" for one in lifted))
+    return [f"topic {target.name} keeps its records. To give it the retention of {target.topic.name}: `{alter}`"]
 
 
 def _has_targets(options: RestoreOptions, manifest: BackupManifest) -> bool:

@@ -74,7 +74,7 @@ def run(  # noqa: PLR0913  the options of the command
     ] = None,
     replication_factor: Annotated[
         int | None,
-        typer.Option(min=1, max=1_000, help="Default: the source's, or the number of machines if there are fewer."),
+        typer.Option(min=1, max=1_000, help="Default: the source's, but at least 3, as far as they fit."),
     ] = None,
     memory: Memory = None,
     accept_gap: Annotated[

@@ -4,13 +4,14 @@ import asyncio
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Annotated, Any, cast
 
 import typer
 
 from penstock.client import (
+    AccessDeniedError,
     Admin,
     CommittedOffset,
     Consumer,
@@ -20,14 +21,19 @@ from penstock.client import (
     UnknownGroupError,
 )
 from penstock.client.backup.calls.leaders import has_retention
+from penstock.client.backup.plans.acl_text import acl_text, kept_note
 from penstock.client.cli.common.arguments import COMPRESSIONS, confirm
 from penstock.client.cli.common.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.cli.topics.deletions import DeletionEstimate
+from penstock.client.clock import SystemClock
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.unread import partition_names
 from penstock.client.copying.copier import TopicCopier, find_target
+from penstock.client.copying.denials import lacking_denials
 from penstock.client.copying.gaps import GROUP_PREFIX, CopyGaps, lost_in
+from penstock.client.copying.retention import has_overdue
 from penstock.client.producer.options import CompressionName
 from penstock.protocol.printable import command_line
 
@@ -63,8 +69,8 @@ def copy(
     """Copy a topic into another one, usually with more partitions. The records of each key stay in order.
 
     After an interruption, run the same command again: it goes on where it was. TO is created with the settings of FROM
-    if it does not exist. Exit code 10: records were deleted before they were copied, or an open transaction has held
-    the copy up for --timeout.
+    if it does not exist, and gets the ACLs that deny something on FROM. Exit code 10: records were deleted before they
+    were copied, or an open transaction has held the copy up for --timeout.
 
     \b
     Example: penstock topic copy orders orders-12 --partitions 12
@@ -76,17 +82,20 @@ def copy(
 
     async def once(admin: Admin) -> int:
         source_topic = await admin.describe_topic(source)
-        destination = await find_target(admin, source_topic, target, partitions, validate_only=settings.dry_run)
+        destination = await find_target(admin, source_topic, target, partitions, validate_only=True)
         for note in destination.notes:
             say(note)
         endpoints = TopicCopyEndpoints(source_topic, destination.topic)
+        if destination.is_new or not await _committed(admin, endpoints):
+            await _prepare(settings, admin, endpoints, is_new=destination.is_new)
         if settings.dry_run:
             remaining = await _parts(admin, endpoints)
             lost = (await _gaps(admin, endpoints)).count
             _show(settings, endpoints, _length(remaining), lost, is_complete=False)
             return EXIT_OK
-        if not destination.is_new:
-            await _check_untouched(settings, admin, endpoints)
+        if destination.is_new:
+            created = await find_target(admin, source_topic, target, partitions, validate_only=False)
+            endpoints = TopicCopyEndpoints(source_topic, created.topic)
         return await _copy(settings, admin, endpoints, cast("CompressionName", compression), follow=follow)
 
     try:
@@ -100,10 +109,53 @@ def register(app: typer.Typer) -> None:
     command(app, "copy", "bootstrap", "timeout", "dry_run", "yes")(copy)
 
 
+async def _prepare(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoints, *, is_new: bool) -> None:
+    """Ask the questions of a copy that has not begun, and then give its target the denials."""
+    if not (is_new or settings.dry_run):
+        await _check_untouched(settings, admin, endpoints)
+        await _check_retention(settings, admin, endpoints)
+    await _keep_denials(settings, admin, endpoints.source.name, endpoints.target.name)
+
+
+async def _check_retention(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoints) -> None:
+    """Ask before copying into a topic whose retention deletes at once what the source keeps."""
+    source, target = endpoints.source, endpoints.target
+    # A share of the target's bytes for each of the source's partitions.
+    share = -(-target.config.retention_bytes * len(target.partitions) // len(source.partitions))
+    limited = replace(source.config, cleanup_policy="delete", retention_bytes=share, mirror="", restoring="")
+    limited = replace(limited, retention_ms=None, finished_retention_ms=None)
+    is_too_small = "delete" in target.config.cleanup_policy and (
+        (await DeletionEstimate.of(admin, replace(source, config=limited))).deletes_any
+    )
+    if is_too_small or await has_overdue(admin, source.name, target.config, SystemClock().wall_ms()):
+        text = f"The retention of {target.name} would at once delete records of {source.name}, unless you raise it."
+        confirm(settings, f"{text} Copy nevertheless?")
+
+
+async def _keep_denials(settings: Settings, admin: Admin, source: str, target: str) -> None:
+    try:
+        acls = await admin.list_acls()
+    except AccessDeniedError:
+        text = f"You may not list ACLs, so {target} does not get the denials that {source} may have."
+        if settings.dry_run:
+            say(text)
+        else:
+            confirm(settings, f"{text} Copy nevertheless?")
+        return
+    lacking = lacking_denials(acls, source, acls, target)
+    if lacking and not settings.dry_run:
+        try:
+            await admin.add_acls(lacking)
+        except AccessDeniedError as error:
+            text = f"{target} needs the denials of {source}, such as an ACL that {acl_text(lacking[0])}"
+            advice = "Let an administrator add them, or run the copy"
+            raise AccessDeniedError(error.reason, f"{text}. {advice}: {error.message}", error.metadata) from None
+    for acl in lacking:
+        say(kept_note(acl))
+
+
 async def _check_untouched(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoints) -> None:
     """Ask before copying into a topic with records that this copy has not written, as they might be duplicated."""
-    if await _committed(admin, endpoints):
-        return
     name = endpoints.target.name
     starts = await admin.list_offsets(name, "earliest")
     ends = await admin.list_offsets(name, "latest", isolation="read_uncommitted")

@@ -5,7 +5,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequ
 from contextlib import asynccontextmanager
 
 from penstock.client.admin.access import Acl
+from penstock.client.admin.topic_requests import topic_of
 from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.client.copying.replicas import present_factor
 from penstock.client.errors import AccessDeniedError, TlsError, is_retriable, is_unknown
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.penstock_source.epochs import DivergenceChecker
@@ -172,9 +174,8 @@ def _topic_of(topic: Topic) -> SourceTopic:
     config.ClearField("mirror")
     config.explicit[:] = [name for name in config.explicit if name not in {"restoring", "mirror"}]
     lineage = TopicLineage.parse(topic.lineage)
-    return SourceTopic(
-        topic.name, topic.topic_id, len(topic.partitions), topic.replication_factor, config, lineage=lineage
-    )
+    factor = present_factor(topic_of(topic))
+    return SourceTopic(topic.name, topic.topic_id, len(topic.partitions), factor, config, lineage=lineage)
 
 
 async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:

@@ -141,14 +141,21 @@ def test_without_its_settings_a_topic_is_not_created_and_not_taken_for_deleted()
 
 @pytest.mark.parametrize(
     ("value", "source_factor", "factor", "expected"),
-    [(1, 1, 3, 2), (1, 2, 3, 2), (1, 1, 2, 1), (1, 3, 5, 1), (3, 3, 5, 3), (2, 3, 2, 2), (2, 3, 1, 1)],
+    [(1, 1, 3, None), (1, 2, 3, None), (1, 1, 2, None), (1, 3, 5, 1), (3, 3, 5, 3), (2, 3, 2, 2), (2, 3, 1, None)],
 )
-def test_a_default_of_min_insync_replicas_rises_in_mirrors_and_restores(value, source_factor, factor, expected):
+def test_a_default_of_min_insync_replicas_is_left_to_the_cluster_in_mirrors_and_restores(
+    value, source_factor, factor, expected
+):
     source = replace(source_topic("t", min_insync_replicas=value), replication_factor=source_factor)
-    assert config_of(source, TopicSelection(), factor).min_insync_replicas == expected
+    assert (config_of(source, TopicSelection(), factor).min_insync_replicas or None) == expected
+    source.config.explicit.append("min_insync_replicas")  # with one replica, Kafka's topics could set nothing else
+    assert list(config_of(source, TopicSelection(), factor).explicit).count("min_insync_replicas") == bool(expected)
     assert config_of(source, TopicSelection(config={"min_insync_replicas": 1}), factor).min_insync_replicas == 1
     saved = TopicBackup("t", "00", source_factor, {"min_insync_replicas": value}, ())
-    assert restore_plan.config_of(saved, factor, {}, "b")["min_insync_replicas"] == expected
+    assert (
+        restore_plan.config_of(restore_plan.TopicToRestore(saved, "t"), factor, {}, "b").get("min_insync_replicas")
+        == expected
+    )
 
 
 def test_a_lineage_claims_no_end_that_is_not_known():

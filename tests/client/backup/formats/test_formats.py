@@ -25,6 +25,7 @@ from penstock.client.backup.formats.backup_format import (
 from penstock.client.backup.locations.s3_store import check_credentials
 from penstock.client.backup.plans.restore_plan import (
     MAX_REQUEST_BYTES,
+    TopicToRestore,
     config_of,
     fillers,
     missing,
@@ -179,8 +180,8 @@ def test_which_topics_are_restored_under_which_names() -> None:
 
 def test_settings_of_a_topic_with_fewer_replicas() -> None:
     topic = TopicBackup("t", "", 3, {"min_insync_replicas": 2, "retention_ms": None, "restoring": ""}, ())
-    assert config_of(topic, 1, {"retention_ms": "5"}, "b") == {
-        "min_insync_replicas": 1,
+    assert config_of(TopicToRestore(topic, "t"), 2, {"retention_ms": "5"}, "b") == {
+        "min_insync_replicas": 2,
         "retention_ms": "5",
         "restoring": "b",
     }

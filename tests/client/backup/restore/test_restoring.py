@@ -57,6 +57,12 @@ class MemoryCluster:
             for name, mark in self.restoring.items()
         ]
 
+    async def describe_topic(self, _name: str) -> SimpleNamespace:
+        return SimpleNamespace(config=SimpleNamespace(cleanup_policy="none"))
+
+    def now_ms(self) -> int:
+        return 0
+
     async def list_brokers(self) -> list[SimpleNamespace]:
         return [SimpleNamespace(node_id=node, machine="", rack="") for node in [1]]
 

@@ -455,14 +455,15 @@ async def test_a_rule_for_schemas_that_was_removed_comes_back_only_on_request(ba
         assert content(target.world.image) == before
 
 
-async def test_a_topic_gets_the_acls_that_deny_it_or_a_warning(backup, source):
+async def test_a_topic_gets_the_acls_that_deny_it_under_any_name(backup, source):
     acls(source, [acl("User:eve", 3, "ord", prefixed=True, denies=True), acl("User:bob", 3, denies=True)])
     restore, target = await backup(source, b"x"), Target(topics={"orders": ORDERS_ID, **OWN_TOPIC})
     target.delete_topic("orders")
-    for options, names in ((WHOLE, ["bob"]), (RENAMED, ["bob", "eve"])):
-        (warning,) = (one for one in (await restore(target, options)).notes if "may be open" in one)
-        assert [name for name in ("bob", "eve") if name in warning] == names
-        assert [(one.principal, one.denies) for one in target.world.image.access.acls] == [("User:eve", True)]
+    copy, expected = RENAMED.renames["orders"], set()
+    for options, added in ((WHOLE, {("eve", "ord"), ("bob", "orders")}), (RENAMED, {("eve", copy), ("bob", copy)})):
+        await restore(target, options)
+        expected |= {(f"User:{user}", name, True) for user, name in added}
+        assert {(one.principal, one.resource_name, one.denies) for one in target.world.image.access.acls} == expected
 
 
 @pytest.mark.parametrize("sign", ["its topic", "its deleted topic", "the counter of an older node"])

@@ -1,0 +1,114 @@
+"""Retention does not undo `topic copy` or a promotion, and `topic alter` deletes no unread record without --yes."""
+
+import asyncio
+import time
+
+import pytest
+
+from penstock.client import Admin, TopicPartition, blocking
+from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TopicSelection
+from tests import nodes
+from tests.cluster.mirrors.test_later_acls import running
+from tests.cluster.topics import test_topic_readers
+from tests.commands import Commands
+from tests.names import new_name
+from tests.waiting import poll_until, wait_until
+
+pytestmark = pytest.mark.long
+
+DAY_MS = 86_400_000
+WEEK = {"retention_ms": 7 * DAY_MS}
+bootstrap, admin, shell = test_topic_readers.bootstrap, test_topic_readers.admin, test_topic_readers.shell
+
+
+def with_old_records(admin, bootstrap, partitions=1, **config):
+    """Return a new topic with three records of ten days ago."""
+    name = new_name("old")
+    admin.create_topic(name, partitions, config=config)
+    with blocking.Producer(bootstrap) as producer:
+        for _ in range(3):
+            producer.send(name, b"x" * 100, partition=0, timestamp_ms=int(time.time() * 1000) - 10 * DAY_MS)
+    return name
+
+
+def start_of(admin, topic):
+    return admin.list_offsets(topic, "earliest")[0].offset
+
+
+def after_retention(admin, bootstrap):
+    """Return once retention has looked at the topics that there are."""
+    control = with_old_records(admin, bootstrap)
+    admin.alter_topic(control, WEEK)
+    wait_until(lambda: start_of(admin, control) == 3)
+
+
+async def mirrored_copy(bootstrap, topic):
+    """Mirror a topic under a retention of a week. Return the name of the copy."""
+    copy = f"promoted-{topic}"
+    async with Admin(bootstrap) as there, MirrorTarget(bootstrap) as target:
+
+        async def has_arrived():
+            return sum((await target.log_ends([(await target.topics())[copy]])).values()) == 3
+
+        source, selection = PenstockSource(there), TopicSelection([topic], renames={topic: copy}, config=WEEK)
+        async with running(MirrorRunner(source, target, MirrorOptions(selection, with_groups=False), print)):
+            await poll_until(has_arrived)
+        await source.close()
+    return copy
+
+
+def test_a_promoted_topic_and_its_copy_keep_records_that_are_past_their_retention(shell, admin, bootstrap):
+    promoted = asyncio.run(mirrored_copy(bootstrap, with_old_records(admin, bootstrap)))
+    shell.run("mirror", "promote", promoted, "--force", "--yes", code=None)
+    assert not admin.describe_topic(promoted).config.mirror
+    after_retention(admin, bootstrap)
+    assert shell("topic", "copy", promoted, f"copy-{promoted}")["records"] == 3
+    after_retention(admin, bootstrap)
+    for name in (promoted, f"copy-{promoted}"):
+        assert (start_of(admin, name), admin.describe_topic(name).config.retention_ms) == (0, 7 * DAY_MS)
+
+
+@pytest.mark.parametrize("limit", [WEEK, {"retention_bytes": 1}])
+def test_a_copy_into_a_topic_that_would_delete_it_needs_a_confirmation(shell, admin, bootstrap, limit):
+    source, target = with_old_records(admin, bootstrap), admin.create_topic(new_name("short"), config=limit).name
+    assert "--yes" in shell.refusal("topic", "copy", source, target, code=2)
+    admin.alter_topic(target, {"retention_ms": 30 * DAY_MS, "retention_bytes": 10**6})
+    assert shell("topic", "copy", source, target)["records"] == 3
+
+
+def test_a_copy_with_fewer_partitions_has_as_much_room(shell, admin, bootstrap):
+    source = with_old_records(admin, bootstrap, partitions=3, retention_bytes=10_000)
+    shell("topic", "copy", source, f"{source}-1", "--partitions", 1)
+    assert admin.describe_topic(f"{source}-1").config.retention_bytes == 30_000
+
+
+@pytest.mark.parametrize(("offsets", "is_asked"), [((), True), ((3, 2), True), ((3, 3), False)])
+def test_a_script_deletes_only_what_was_read(shell, admin, bootstrap, offsets, is_asked):
+    topic = with_old_records(admin, bootstrap)
+    alter = ("topic", "alter", topic, "--config", f"retention_ms={DAY_MS}")
+    for number, offset in enumerate(offsets):
+        admin.alter_offsets(f"{topic}-{number}", {TopicPartition(topic, 0): offset})
+    if is_asked:
+        assert "--yes" in shell.run(*alter, code=2).err
+        assert admin.describe_topic(topic).config.retention_ms is None
+    shell(*alter, *["--yes"] * is_asked)
+    assert "deletes" not in shell(*alter), "the same retention again"
+    wait_until(lambda: start_of(admin, topic) == 3)
+
+
+@pytest.mark.nightly
+def test_copies_of_a_topic_with_one_replica_are_inside_the_guarantee(tmp_path, capsys):
+    with nodes.running(nodes.formatted(tmp_path, make_plan(free_ports(6)))) as cluster:
+        with blocking.Admin(cluster.bootstrap) as admin, blocking.Producer(cluster.bootstrap) as producer:
+            admin.create_topic("single", 1, 1, {"min_insync_replicas": 1})
+            for _ in range(3):
+                producer.send_and_wait("single", b"x")
+            Commands(capsys, cluster.bootstrap)("topic", "copy", "single", "copy")
+            mirrored = asyncio.run(mirrored_copy(cluster.bootstrap, "single"))
+            shapes = {one.name: (one.replication_factor, one.config.min_insync_replicas) for one in admin.list_topics()}
+        assert shapes == {"single": (1, 1), "copy": (3, 2), mirrored: (3, 2)}
