@@ -263,7 +263,9 @@ def _apply(due: _DueRetentionCheck, choice: RetentionDecision, move: Callable[[P
 def retention_of(config: TopicConfig) -> RetentionPolicy:
     """Return a topic's retention. It is unlimited if the topic is only compacted, mirrored, or being restored."""
     is_limited = config.deletes and not (config.restoring or config.mirror)
-    return RetentionPolicy(config.retention_time_ms, config.retention_bytes) if is_limited else RetentionPolicy(None, 0)
+    if not is_limited:
+        return RetentionPolicy(None, 0)
+    return RetentionPolicy(config.retention_time_ms, config.retention_bytes, config.retention_pause)
 
 
 def local_retention_of(config: TopicConfig) -> RetentionPolicy:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
+from penstock.protocol.retention_pause import NO_PAUSE, RetentionPause
 from penstock.storage.types import PartitionKey
 
 EARLY_SHARE = 16
@@ -39,6 +40,7 @@ class RetentionPolicy(NamedTuple):
 
     retention_ms: int | None
     retention_bytes: int
+    pause: RetentionPause = NO_PAUSE
 
     @property
     def is_unlimited(self) -> bool:
@@ -75,7 +77,8 @@ def choose_log_start(
         if batch.last_offset >= high_watermark:
             return RetentionDecision(start, False, None, None)  # noqa: FBT003  a NamedTuple
         by_size = retention.retention_bytes and remaining_bytes - batch.size_bytes >= retention.retention_bytes
-        due_ms = None if retention.retention_ms is None else batch.max_time_ms + retention.retention_ms
+        since_ms = retention.pause.ages_from(batch.max_time_ms)
+        due_ms = None if retention.retention_ms is None else since_ms + retention.retention_ms
         by_time = due_ms is not None and now_ms is not None and due_ms < now_ms
         if not (by_size or by_time):
             due_bytes = retention.retention_bytes + batch.size_bytes if retention.retention_bytes else None

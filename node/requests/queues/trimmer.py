@@ -75,7 +75,8 @@ class FinishedRecordTrimmer:
                 partition, age_ms = self.locator.leader_of(topic.topic_id, index), topic.config.finished_retention_ms
                 end = partition.latest(None, COMMITTED)
                 if age_ms and end.offset > partition.log_start_offset:  # rule 30: no trusted clock, no expiry
-                    end = await partition.find_timestamp((self.wall.trusted_ms() or 0) - age_ms, None, COMMITTED)
+                    kept_ms = topic.config.retention_pause.first_kept((self.wall.trusted_ms() or 0) - age_ms)
+                    end = await partition.find_timestamp(kept_ms, None, COMMITTED)
                 if end.offset > partition.log_start_offset:
                     self._logs[partition], partition.finished_limit = (topic, end.leader_epoch), end.offset
         for partition in old_logs.keys() - self._logs.keys():
