@@ -48,7 +48,7 @@ def create_topic(draft: MetadataImageBuilder, command: pb.CreateTopic, index: in
         config_epoch=index,
     )
     _check_rules(draft, topic, None)
-    if not topic.is_exempt_from_quota:
+    if not (topic.is_exempt_from_quota or command.is_exempt_from_quota):
         check_growth(draft, QuotaKey.PARTITIONS, topic.name, len(topic.partitions))
     draft.put_topic(topic)
     if command.request_id:

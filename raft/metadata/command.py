@@ -122,7 +122,8 @@ ACCESS_COPY_LEVEL = 23
 """First feature level at which a mirror keeps users and ACLs in step with its source."""
 
 LETTER_LEVEL = 24
-"""First feature level at which a queue retries a job from its dead letter, so that the job's record may be deleted."""
+"""First feature level at which a queue retries a job from its dead letter, so that the job's record may be deleted,
+and at which no quota refuses a topic for such letters."""
 
 _LEVELS = {
     "genesis": 0,
@@ -202,7 +203,7 @@ def level_of(command: pb.MetadataCommand) -> int:
         needed_level = PRIORITY_LEVEL
     if command.set_tiers.HasField("location"):
         needed_level = CATALOG_LEVEL
-    return max(needed_level, command.feature_level)
+    return max(needed_level, command.feature_level, LETTER_LEVEL * command.create_topic.is_exempt_from_quota)
 
 
 def _has_priorities(settings: pb.StoredQueueSettings) -> bool:

@@ -9,8 +9,9 @@ based has changed since.
 """
 
 import asyncio
+import contextlib
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Generic, Protocol, TypeVar, cast
@@ -27,6 +28,7 @@ from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
 from penstock.node.guard.access.audit import described, note_settings
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.topic_defaults import TopicDefaults
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL, CATALOG_LEVEL, RESTART_LEVEL, THROTTLE_LEVEL
@@ -182,7 +184,9 @@ class ControllerClient:
 
     # ---- topics
 
-    async def create_topic(self, request: v1.CreateTopicRequest, timeout_s: float) -> v1.CreateTopicResponse:
+    async def create_topic(
+        self, request: v1.CreateTopicRequest, timeout_s: float, *, is_exempt_from_quota: bool = False
+    ) -> v1.CreateTopicResponse:
         """Create a topic. A request gets the operator's defaults here, and a request_id so that it can be retried.
 
         Returns when clients can use the topic, at every node.
@@ -192,7 +196,8 @@ class ControllerClient:
         check_name(request.name)  # the controller's refusal would cost a Raft barrier
         request.request_id = request.request_id or self._new_id()
         clock = asyncio.get_running_loop().time
-        deadline, wrapped = clock() + timeout_s, pb.CreateTopicRequest(request=request)
+        deadline = clock() + timeout_s
+        wrapped = pb.CreateTopicRequest(request=request, is_exempt_from_quota=is_exempt_from_quota)
         response = (await self._create_topic(wrapped, timeout_s)).response
         if not request.validate_only:
             await self.until_usable(response.topic.topic_id, response.metadata_version, deadline - clock())
@@ -216,9 +221,28 @@ class ControllerClient:
         return response
 
     async def delete_topic(self, request: v1.DeleteTopicRequest, timeout_s: float) -> v1.DeleteTopicResponse:
-        """Delete a topic."""
-        response = await self._delete_topic(pb.DeleteTopicRequest(request=request), timeout_s)
-        return response.response
+        """Delete a topic, and the default dead-letter topics whose origin it is.
+
+        A program that deletes all topics of a listing may come to one of those afterwards. That is no error.
+        """
+        image, deadline_s = self._local.view.image, loop_s() + timeout_s
+        origin = origin_topic(request.name)
+        if origin and origin not in image.topic_ids and request.name not in image.topic_ids:
+            return v1.DeleteTopicResponse(metadata_version=image.version)
+        response = (await self._delete_topic(pb.DeleteTopicRequest(request=request), timeout_s)).response
+        if not request.validate_only and (deleted := image.topics.get(response.topic_id)) is not None:
+            letters = [one for name, one in image.topic_ids.items() if origin_topic(name) == deleted.name]
+            response.metadata_version = await self.delete_if_possible(letters, deadline_s) or response.metadata_version
+        return response
+
+    async def delete_if_possible(self, topic_ids: Iterable[bytes], deadline_s: float) -> int:
+        """Delete topics that have lost their purpose. Return the metadata version of the last deletion, or 0."""
+        version = 0
+        for topic_id in topic_ids:
+            with contextlib.suppress(PenstockError):  # one that is left can be deleted like any topic
+                request = v1.DeleteTopicRequest(topic_id=topic_id)
+                version = (await self.delete_topic(request, max(0.0, deadline_s - loop_s()))).metadata_version
+        return version
 
     async def ensure_internal_topic(self, name: str, timeout_s: float) -> pb.EnsureInternalTopicResponse:
         """Create an internal topic if it does not exist. Return its id and a metadata version that includes it."""

@@ -882,7 +882,9 @@ class Controller:
         self._check_started()
         topic_id, seed = self.rng.randbytes(TOPIC_ID_BYTES), self.rng.getrandbits(32)
         topic, version = await self._change_topic(
-            lambda image: plan_create(image, request.request, topic_id, seed), timeout_s, request.request.validate_only
+            lambda image: plan_create(image, request.request, topic_id, seed, is_exempt=request.is_exempt_from_quota),
+            timeout_s,
+            request.request.validate_only,
         )
         return pb.CreateTopicResponse(response=v1.CreateTopicResponse(topic=topic, metadata_version=version))
 

@@ -59,8 +59,13 @@ class TopicChangePlan(NamedTuple):
 # ---- create
 
 
-def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int) -> TopicChangePlan:
-    """Plan a new topic, or return the one that the same request_id created. Raises PenstockError."""
+def plan_create(
+    image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int, *, is_exempt: bool = False
+) -> TopicChangePlan:
+    """Plan a new topic, or return the one that the same request_id created. Raises PenstockError.
+
+    If it `is_exempt`, it may exceed a quota. Only then does the command say so, which needs a higher feature level.
+    """
     check_name(request.name)
     earlier = _made_earlier(image, request)
     if earlier is not None:
@@ -68,8 +73,9 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
     if request.name in image.topic_ids:
         text = f"a topic named {request.name!r} already exists"
         raise PenstockError(Reason.TOPIC_EXISTS, text, {"topic": request.name})
-    if not (request.config.mirror or request.config.restoring):
-        _check_quota(image, request.name, len(request.assignments) or request.partitions or 1)
+    partitions = len(request.assignments) or request.partitions or 1
+    if not (request.config.mirror or request.config.restoring or is_exempt):
+        _check_quota(image, request.name, partitions)
     assigned = _assigned(image, request) if request.assignments else _placed(image, request, seed)
     config = _as_chosen(_initial_config(request.config, len(assigned[0])), request.config)
     if not (request.assignments or request.replication_factor) and len(assigned[0]) < DEFAULT_REPLICATION_FACTOR:
@@ -85,6 +91,7 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
         config=config_record(config),
         partitions=placements,
         request_id=request.request_id,
+        is_exempt_from_quota=is_exempt and bool(growth_problem(image, QuotaKey.PARTITIONS, request.name, partitions)),
     )
     topic = TopicInfo(topic_id, request.name, config, preview(image, placements, 0))
     return TopicChangePlan(pb.MetadataCommand(create_topic=command), topic)

@@ -16,7 +16,6 @@ from penstock.node.guard.access.audit import MAX_USER_DETAILS, note_settings
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
-from penstock.node.requests.queues.letter_topics import delete_letter_topics
 from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
 from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
 from penstock.protocol.dead_letter_rules import is_default_of
@@ -185,7 +184,7 @@ class QueueChanges:
             await self._submit(metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, delete=True), deadline_s)
         if not validate_only and name not in (image := self._view.image).queues:
             own = [topic_id for topic, topic_id in image.topic_ids.items() if is_default_of(name, topic)]
-            await delete_letter_topics(self._controller, own, deadline_s)
+            await self._controller.delete_if_possible(own, deadline_s)
 
     def _checked(
         self, settings: QueueSettings, old_settings: QueueSettings, caller: CallerPermissions

@@ -1,10 +1,6 @@
-"""Creates and deletes default dead-letter topics. Each belongs to a queue and one of its topics. Loop thread only."""
-
-import contextlib
-from collections.abc import Iterable
+"""Creates the default dead-letter topic of a queue and one of its topics. Loop thread only."""
 
 from penstock.node.cluster.controller import ControllerClient
-from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_BATCH_BYTES
 from penstock.protocol.reasons import Reason
@@ -27,16 +23,9 @@ async def create_letter_topic(controller: ControllerClient, view: MetadataCache,
     config.finished_retention_time.FromMilliseconds(FINISHED_MS)
     try:
         if name not in view.image.topic_ids:
-            await controller.create_topic(request, TIMEOUT_S)
+            await controller.create_topic(request, TIMEOUT_S, is_exempt_from_quota=True)
     except PenstockError as error:
         if error.reason is not Reason.TOPIC_EXISTS:
             raise
     if name not in view.image.topic_ids:
         raise PenstockError(Reason.METADATA_BEHIND, f"this node does not know topic {name!r} yet")
-
-
-async def delete_letter_topics(controller: ControllerClient, topic_ids: Iterable[bytes], deadline_s: float) -> None:
-    """Delete these topics as far as that succeeds in time. One that is left is an ordinary topic."""
-    for topic_id in topic_ids:
-        with contextlib.suppress(PenstockError):
-            await controller.delete_topic(v1.DeleteTopicRequest(topic_id=topic_id), max(0.0, deadline_s - loop_s()))

@@ -646,6 +646,28 @@ def history_23() -> World:
     return world
 
 
+def history_24() -> World:
+    """A topic for dead letters beyond its prefix's quota: too early, and in time."""
+
+    def create(name: str, *, is_exempt_from_quota: bool = False) -> None:
+        created = pb.CreateTopic(topic_id=id16(name), name=name, config=config_record(TopicConfig()))
+        created.partitions.append(placement((1, 2, 3)))
+        created.is_exempt_from_quota = is_exempt_from_quota
+        world.do(create_topic=created)
+
+    world = World.with_nodes(3, level=23)
+    world.do(alter_prefix_quota=pb.AlterPrefixQuota(prefix="a.", put={"partitions": 1}))
+    create("a.jobs")
+    create("a.early", is_exempt_from_quota=True)
+    world.supported_level = 24
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=24))
+    create("a.letters", is_exempt_from_quota=True)
+    create("a.refused")
+    return world
+
+
 def _copy_users(world: World) -> None:
     """A user with two tokens is copied; a stale step; one token is revoked here, and one at the source."""
     tokens = [pb.TokenRecord(token_id=name, hash=bytes(32)) for name in "ab"]
@@ -746,6 +768,7 @@ HISTORIES = {
     21: history_21,
     22: history_22,
     23: history_23,
+    24: history_24,
 }
 
 

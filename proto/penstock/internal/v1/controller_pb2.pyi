@@ -1249,16 +1249,19 @@ class CreateTopicRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REQUEST_FIELD_NUMBER: _builtins.int
+    IS_EXEMPT_FROM_QUOTA_FIELD_NUMBER: _builtins.int
+    is_exempt_from_quota: _builtins.bool
     @_builtins.property
     def request(self) -> _topic_service_pb2.CreateTopicRequest: ...
     def __init__(
         self,
         *,
         request: _topic_service_pb2.CreateTopicRequest | None = ...,
+        is_exempt_from_quota: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_exempt_from_quota", b"is_exempt_from_quota", "request", b"request"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1068,12 +1068,15 @@ class CreateTopic(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     INTERNAL_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    IS_EXEMPT_FROM_QUOTA_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     """16 bytes"""
     name: _builtins.str
     internal: _builtins.bool
     request_id: _builtins.str
     """remembered if it is set"""
+    is_exempt_from_quota: _builtins.bool
+    """for the dead letters of a queue, which must go on at the quota"""
     @_builtins.property
     def config(self) -> Global___StoredTopicConfig: ...
     @_builtins.property
@@ -1087,10 +1090,11 @@ class CreateTopic(_message.Message):
         partitions: _abc.Iterable[Global___PartitionPlacement] | None = ...,
         internal: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        is_exempt_from_quota: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "internal", b"internal", "name", b"name", "partitions", b"partitions", "request_id", b"request_id", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "internal", b"internal", "is_exempt_from_quota", b"is_exempt_from_quota", "name", b"name", "partitions", b"partitions", "request_id", b"request_id", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
