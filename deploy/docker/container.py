@@ -4,10 +4,11 @@
 nodes can share one file, and `${NAME+9000}` for its numeric value plus 9000. This program fills them in and then
 replaces itself with `penstockd`, so that the node gets all signals.
 
-An empty disk is formatted only if PENSTOCK_CLUSTER_ID is set. Until the time PENSTOCK_NEW_CLUSTER_UNTIL, a voter's disk
-is formatted for a new cluster. In all other cases it is formatted to join the existing cluster. The time limit keeps a
-voter that has lost its disk from voting twice. With PENSTOCK_ADMINISTRATOR, node 1 of a new cluster makes this user its
-administrator. Its token is the one in PENSTOCK_ADMINISTRATOR_TOKEN_FILE, or else a new one, which is printed.
+An empty disk is formatted only if PENSTOCK_CLUSTER_ID is set, and then to join the existing cluster. With the time
+PENSTOCK_NEW_CLUSTER_UNTIL, the node first asks the voters and the nodes in PENSTOCK_NON_VOTERS (`ID=HOST:PORT,...`).
+It joins as soon as one of them runs. The voters found a new cluster only before that time, and only if all nodes answer
+that they have never run. With PENSTOCK_ADMINISTRATOR, node 1 of a new cluster makes this user its administrator. Its
+token is the one in PENSTOCK_ADMINISTRATOR_TOKEN_FILE, or else a new one, which is printed.
 
     container.py start             the command of the image
     container.py health [PATH]     exit code 0 if the node answers 200 at this path of `listen.metrics`
@@ -22,11 +23,13 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
-from typing import Any
 
+from penstock.node.founding.decision import Stage
+from penstock.protocol.address import Address
 from penstock.protocol.text_files import FileError, read_text, read_toml
 
 TEMPLATE = Path("/etc/penstock/node.toml")
@@ -59,9 +62,7 @@ def _value(variable: re.Match[str], text: str) -> str:
 
 
 def founds_cluster(until: str, now: datetime) -> bool:
-    """Whether an empty disk belongs to a new cluster. `until` is a time as in RFC 3339, or empty for never."""
-    if not until:
-        return False
+    """Whether a new cluster is still expected. `until` is a time as in RFC 3339."""
     try:
         end = datetime.fromisoformat(until)
     except ValueError as error:
@@ -71,21 +72,51 @@ def founds_cluster(until: str, now: datetime) -> bool:
     return now < end
 
 
-def format_command(config: Mapping[str, Any], environment: Mapping[str, str], now: datetime) -> list[str]:
-    """Return the command that formats the node's disk. It is empty if the disk has data, or must not be formatted."""
-    data_dir, node_id = Path(config["data_dir"]), str(config["node_id"])
-    cluster_id = environment.get("PENSTOCK_CLUSTER_ID", "")
-    if not cluster_id or (data_dir / "store").exists() or (data_dir / "raft").exists():
-        return []
-    is_new = node_id in config["voters"] and founds_cluster(environment.get("PENSTOCK_NEW_CLUSTER_UNTIL", ""), now)
-    administrator = environment.get("PENSTOCK_ADMINISTRATOR", "")
-    command = ["penstockd", "format", "--data-dir", str(data_dir), "--node-id", node_id, "--cluster-id", cluster_id]
-    command.append("--new-cluster" if is_new else "--join")
-    if is_new and administrator and node_id == "1":
+def format_command(node_id: int, environment: Mapping[str, str], is_founder: bool, data_dir: Path) -> list[str]:
+    """Return the command that formats a data directory for the node."""
+    command = ["penstockd", "format", "--data-dir", str(data_dir), "--node-id", str(node_id)]
+    command += ["--cluster-id", environment["PENSTOCK_CLUSTER_ID"], "--new-cluster" if is_founder else "--join"]
+    if is_founder and node_id == 1 and (administrator := environment.get("PENSTOCK_ADMINISTRATOR")):
         command += ["--administrator", administrator]
         if token_file := environment.get("PENSTOCK_ADMINISTRATOR_TOKEN_FILE"):
             command += ["--token-file", token_file]
     return command
+
+
+def non_voters(text: str) -> dict[int, Address]:
+    """Return the addresses in PENSTOCK_NON_VOTERS by node id. Raises SetupError."""
+    try:
+        pairs = [entry.split("=") for entry in text.split(",") if entry]
+        return {int(node_id): Address.parse(address) for node_id, address in pairs}
+    except ValueError as error:
+        raise SetupError(f"PENSTOCK_NON_VOTERS is {text!r}, not a list like 4=node4:9093,5=node5:9093") from error
+
+
+def prepare_disk(path: Path) -> None:
+    """Format the disk of the node with this configuration, unless it has data. This may wait for the other nodes."""
+    from penstock.node.founding import disk, waiting  # noqa: PLC0415  a check of health has no time for it
+
+    settings, until = read_toml(path), os.environ.get("PENSTOCK_NEW_CLUSTER_UNTIL", "")
+    data_dir = Path(settings["data_dir"])
+
+    def format_folder(is_founder: bool, folder: Path) -> None:
+        command = format_command(settings["node_id"], os.environ, is_founder, folder)
+        subprocess.run(command, check=True)  # noqa: S603  the node's own program
+
+    def is_new() -> bool:
+        return founds_cluster(until, datetime.now(UTC))
+
+    stage = disk.stage_of(data_dir)
+    if stage is not Stage.STARTED and until:
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # a container's first process ignores it by default
+        others = non_voters(os.environ.get("PENSTOCK_NON_VOTERS", ""))
+        try:
+            waiting.format_with_peers(path, os.environ["PENSTOCK_CLUSTER_ID"], others, is_new, format_folder)
+        except waiting.CannotAskError as error:
+            raise SetupError(str(error)) from error
+    elif stage is Stage.EMPTY:
+        disk.format_aside(data_dir, partial(format_folder, False))  # noqa: FBT003  it is no founder
+    disk.put_in_place(data_dir)
 
 
 def start(template: Path, folder: Path) -> None:
@@ -94,9 +125,9 @@ def start(template: Path, folder: Path) -> None:
     config, part = folder / "node.toml", folder / "node.toml.part"
     part.write_text(text)
     part.replace(config)  # a health check may read it at any time
-    command = format_command(read_toml(config), os.environ, datetime.now(UTC))
-    if command:
-        subprocess.run(command, check=True)  # noqa: S603  the node's own program
+    if os.environ.get("PENSTOCK_CLUSTER_ID"):
+        os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+        prepare_disk(config)
     os.execvp("penstockd", ["penstockd", "start", "--config", str(config)])  # noqa: S606, S607  the image's PATH
 
 

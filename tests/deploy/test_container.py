@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -15,12 +15,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from deploy.docker.container import SetupError, complete, format_command, founds_cluster, is_healthy, start
+from deploy.docker.container import SetupError, complete, format_command, founds_cluster, is_healthy, non_voters, start
 from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.cli.mirror.mirror import EXIT_REPLACED
 from penstock.client.cli.mirror.source_options import source_of
 from penstock.client.local.ports import free_ports
 from penstock.node.settings.config import load
+from penstock.raft.journal import RaftJournal
 from tests import waiting
 from tests.docs.repository import ROOT
 
@@ -57,10 +58,9 @@ def test_a_missing_variable_is_named() -> None:
         complete("${RACK} ${HOST} ${ID}", {"ID": "1"})
 
 
-def test_only_for_a_time_an_empty_disk_founds_a_cluster() -> None:
+def test_a_new_cluster_is_expected_only_for_a_time() -> None:
     assert founds_cluster(LATER, NOW)
     assert not founds_cluster(EARLIER, NOW)
-    assert not founds_cluster("", NOW)
 
 
 @pytest.mark.parametrize("until", ["soon", "2026-01-31T12:00:00"])
@@ -70,33 +70,49 @@ def test_a_time_that_means_nothing_is_refused(until: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("until", "node_id", "end"),
+    ("is_founder", "node_id", "end"),
     [
-        (LATER, 1, ["--new-cluster", "--administrator", "alice", "--token-file", "/token"]),
-        (LATER, 2, ["--new-cluster"]),
-        (LATER, 4, ["--join"]),  # no voter
-        (EARLIER, 1, ["--join"]),
+        (True, 1, ["--new-cluster", "--administrator", "alice", "--token-file", "/token"]),
+        (True, 2, ["--new-cluster"]),
+        (False, 1, ["--join"]),
     ],
 )
-def test_how_an_empty_disk_is_formatted(tmp_path: Path, until: str, node_id: int, end: list[str]) -> None:
+def test_how_an_empty_disk_is_formatted(is_founder: bool, node_id: int, end: list[str]) -> None:
     environment = {
         "PENSTOCK_CLUSTER_ID": "c",
-        "PENSTOCK_NEW_CLUSTER_UNTIL": until,
         "PENSTOCK_ADMINISTRATOR": "alice",
         "PENSTOCK_ADMINISTRATOR_TOKEN_FILE": "/token",
     }
-    (tmp_path / "lost+found").mkdir()
-    config = {"data_dir": str(tmp_path), "node_id": node_id, "voters": {"1": "a:1", "2": "b:1", "3": "c:1"}}
-    command = format_command(config, environment, NOW)
-    begin = f"penstockd format --data-dir {tmp_path} --node-id {node_id} --cluster-id c"
-    assert command == [*begin.split(), *end]
+    begin = f"penstockd format --data-dir /data --node-id {node_id} --cluster-id c"
+    assert format_command(node_id, environment, is_founder, Path("/data")) == [*begin.split(), *end]
+
+
+@pytest.mark.parametrize("text", ["4", "a=b:1", "4=b", "4=b:1=2"])
+def test_a_list_of_nodes_that_means_nothing_is_refused(text: str) -> None:
+    with pytest.raises(SetupError, match="PENSTOCK_NON_VOTERS"):
+        non_voters(text)
+
+
+def disk_after_start(folder: Path, monkeypatch: pytest.MonkeyPatch, **variables: str) -> list[str]:
+    (folder / "data").mkdir(exist_ok=True)
+    (folder / "template.toml").write_text(f'node_id = 1\ndata_dir = "{folder}/data"')
+    monkeypatch.setattr(os, "execvp", lambda *_: None)
+    for name, value in (PROGRAMS | {"PENSTOCK_CLUSTER_ID": "c", "GRPC_VERBOSITY": "ERROR"} | variables).items():
+        monkeypatch.setenv(name, value)
+    start(folder / "template.toml", folder)
+    return sorted(path.name for path in (folder / "data").iterdir())
 
 
 @pytest.mark.parametrize("part", ["store", "raft"])
-def test_a_disk_with_data_is_never_formatted(tmp_path: Path, part: str) -> None:
-    (tmp_path / part).mkdir()
-    environment = {"PENSTOCK_CLUSTER_ID": "c", "PENSTOCK_NEW_CLUSTER_UNTIL": LATER}
-    assert format_command({"data_dir": str(tmp_path), "node_id": 1}, environment, NOW) == []
+def test_a_disk_with_data_is_never_formatted(tmp_path: Path, part: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "data" / part).mkdir(parents=True)
+    assert disk_after_start(tmp_path, monkeypatch, PENSTOCK_NEW_CLUSTER_UNTIL="9999-01-01T00:00:00Z") == [part]
+
+
+def test_without_a_time_an_empty_disk_joins_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert disk_after_start(tmp_path, monkeypatch) == ["raft", "store"]
+    with closing(RaftJournal.open(tmp_path / "data" / "raft")) as journal:
+        assert not journal.may_vote
 
 
 def test_a_health_check_sees_the_whole_configuration_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,8 +136,8 @@ def test_a_health_check_sees_the_whole_configuration_or_none(tmp_path: Path, mon
     assert seen == [(tmp_path / "template.toml").read_text()]
 
 
-def test_without_a_cluster_id_nothing_is_formatted(tmp_path: Path) -> None:
-    assert format_command({"data_dir": str(tmp_path), "node_id": 1}, {}, NOW) == []
+def test_without_a_cluster_id_nothing_is_formatted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert disk_after_start(tmp_path, monkeypatch, PENSTOCK_CLUSTER_ID="") == []
 
 
 # ---- Docker's files
