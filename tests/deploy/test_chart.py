@@ -23,6 +23,7 @@ from tests.simulation.lasting.promql import shipped_alerts
 CHART = ROOT / "deploy" / "helm" / "penstock"
 HELM = shutil.which("helm")
 KUBERNETES = "1.35"
+TRIAL = "--set=config.security.allow_insecure_listen=true"
 SECURE = """
 replicas: 5
 config:
@@ -52,6 +53,7 @@ SINCE_0_16 = (
     "administratorSecret outside upgradeCheck machineFromHost topologySpreadConstraints affinity podLabels envFrom"
     " extraVolumes extraVolumeMounts initContainers extraContainers priorityClassName podSecurityContext"
     " securityContext commonLabels commonAnnotations serviceAccount service serviceMonitor tier backup"
+    " networkPolicy"
 )
 pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")]
 
@@ -62,10 +64,15 @@ def helm(*arguments: str, values: str = "") -> subprocess.CompletedProcess[str]:
     return subprocess.run([str(HELM), *arguments], input=values, capture_output=True, text=True, check=False)
 
 
+def template(values: str, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
+    """Render the chart. Values that say nothing of security are those of a trial."""
+    command = ("template", "log", str(chart), "--namespace", "data", "--kube-version", KUBERNETES, "--values", "-")
+    return helm(*command, *([] if "security:" in values else [TRIAL]), values=values)
+
+
 def rendered(values: str = "", chart: Path = CHART) -> dict[tuple[str, str], Resource]:
     """What is made of these values, by kind and name."""
-    command = ("template", "log", str(chart), "--namespace", "data", "--kube-version", KUBERNETES, "--values", "-")
-    done = helm(*command, values=values)
+    done = template(values, chart)
     assert done.returncode == 0, done.stderr
     found = [resource for resource in yaml.safe_load_all(done.stdout) if resource]
     return {(resource["kind"], resource["metadata"]["name"]): resource for resource in found}
@@ -109,7 +116,7 @@ def configuration(resources: dict[tuple[str, str], Resource], node_id: int, fold
 
 
 def test_the_chart_is_well_made() -> None:
-    done = helm("lint", "--strict", str(CHART))
+    done = helm("lint", "--strict", str(CHART), TRIAL)
     assert done.returncode == 0, done.stdout
 
 
@@ -179,7 +186,7 @@ def test_defaults_for_topics_and_the_grpc_library_reach_the_nodes(tmp_path: Path
     ],
 )
 def test_wrong_values_are_refused(values: str, problem: str) -> None:
-    done = helm("template", "log", str(CHART), "--kube-version", KUBERNETES, "--values", "-", values=values)
+    done = template(values)
     assert done.returncode != 0
     assert problem in done.stderr
 
@@ -211,13 +218,13 @@ def test_the_job_has_a_name_that_the_alerts_select_whatever_the_release_is_calle
     assert re.fullmatch(pattern, job)
 
 
-def test_prometheus_gets_a_token_where_nodes_require_a_login_but_never_the_administrators() -> None:
-    values = SECURE + "serviceMonitor: {enabled: true}"
+@pytest.mark.parametrize("secure", [SECURE, SECURE.replace("require_login: true, ", "")])
+def test_prometheus_gets_a_token_where_nodes_require_a_login_but_never_the_administrators(secure: str) -> None:
+    values = secure + "serviceMonitor: {enabled: true}"
     (monitor,) = (one for (kind, _), one in rendered(values).items() if kind == "ServiceMonitor")
     assert monitor["spec"]["endpoints"][0]["authorization"] == {"credentials": {"name": "operator", "key": "token"}}
     values = values.replace("restart: {tokenSecret: operator}", "administrator: alice")
-    refused = helm("template", "log", str(CHART), "--kube-version", KUBERNETES, "--values", "-", values=values)
-    assert "set serviceMonitor.tokenSecret" in refused.stderr
+    assert "set serviceMonitor.tokenSecret" in template(values).stderr
 
 
 @pytest.mark.parametrize(("values", "host"), [(NODE_PORTS, "log.example.com"), (BALANCERS, "log-12.example.com")])

@@ -98,6 +98,7 @@ def test_without_a_statefulset_the_claims_say_which_nodes_would_leave(monkeypatc
     objects = {("GET", "/api/v1/namespaces/data/persistentvolumeclaims"): claims}
     monkeypatch.setattr(hooks, "ACCOUNT", tmp_path)
     monkeypatch.setattr(hooks, "kubernetes", lambda *call: objects.get(call))
+    monkeypatch.setattr(hooks, "check_settings", lambda *_: None)
     monkeypatch.setattr(hooks, "penstock", lambda *_: {"error": {"message": "no node runs"}})
     with pytest.raises(hooks.RefusedError, match="from 5 to 3"):
         hooks.change("log", 3, "1Gi", may_go_back=False)

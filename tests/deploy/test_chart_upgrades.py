@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from deploy.helm.penstock.files import hooks
-from tests.deploy.test_chart import CHART, HELM, KUBERNETES, MIRROR_OF_PENSTOCK, helm, rendered
+from tests.deploy.test_chart import CHART, HELM, MIRROR_OF_PENSTOCK, rendered, template
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")]
 NODES = "StatefulSet", "log-penstock"
@@ -36,7 +36,7 @@ def chart_that_finds(folder, kind, found):
 )
 def test_an_upgrade_refuses_another_cluster_id(former, wanted, advice, tmp_path):
     chart = chart_that_finds(tmp_path, "StatefulSet", rendered(former)[NODES])
-    done = helm("template", "log", str(chart), "-n", "data", "--kube-version", KUBERNETES, "-f", "-", values=wanted)
+    done = template(wanted, chart)
     assert bool(done.returncode) == bool(advice), done.stderr
     assert advice in done.stderr
 
@@ -57,6 +57,7 @@ def test_without_lookup_the_check_refuses_another_cluster_id(former, on_disks, a
     (job,) = rendered("clusterId: two")["Job", "log-penstock-check"]["spec"]["template"]["spec"]["containers"]
     (tmp_path / "namespace").write_text("data")
     monkeypatch.setattr(hooks, "ACCOUNT", tmp_path)
+    monkeypatch.setattr(hooks, "check_settings", lambda *_: None)
     monkeypatch.setattr(hooks, "kubernetes", lambda _, path: present if "statefulsets" in path else None)
     monkeypatch.setattr(hooks, "penstock", lambda *_: {"cluster_id": on_disks} if on_disks else {"error": {}})
     assert hooks.main([*job["command"][2:], *job["args"]]) == int(bool(advice))

@@ -18,8 +18,8 @@ voters: 3
 # Written to every disk, so an upgrade refuses another one. Default: the namespace and the release's name.
 clusterId: ""
 
-# Empty disks belong to a new cluster until this time, and to a node that has lost its disk afterwards. Default: one hour
-# after `helm install`. Set it if something else than helm applies the chart: 2026-01-31T12:00:00Z
+# Until this time, the voters found a new cluster if the disks of all nodes are empty. Default: one hour after
+# `helm install`. Set it if something else than helm applies the chart: 2026-01-31T12:00:00Z
 newClusterUntil: ""
 # With access control: the first user, who may do everything. Its token is in a secret, with the key `token`.
 administrator: ""
@@ -33,10 +33,11 @@ config:
   security: {}
   #   access_control: "on"
   #   require_login: true
+  #   allow_insecure_listen: true # instead of `tls` and logins: whoever reaches the pods may read and write everything
   # topic_defaults:
   #   retention_ms: 604800000
 
-# TLS. Without it, whoever reaches the pods may read and write everything.
+# TLS. The chart needs both kinds and logins, or config.security.allow_insecure_listen.
 tls:
   # For clients of all kinds.
   clients:
@@ -48,6 +49,13 @@ tls:
   nodes:
     secret: ""
     issuer: {}
+
+# A NetworkPolicy with which only the nodes reach each other's port for peers.
+networkPolicy:
+  enabled: true
+  # Whether it lets everybody reach the other ports. Set false if a policy of your own says who may. Default: true,
+  # unless Helm finds another NetworkPolicy for the nodes' pods.
+  allowClients: null
 
 # Access from outside Kubernetes.
 outside:
@@ -98,7 +106,8 @@ restart:
   # administrator's. The upgrade check and the command line in the pods use it too.
   tokenSecret: ""
 
-# A job that refuses to strand replicas or voters, and grows the volumes. It gets a Role for the StatefulSet and its claims.
+# A job before each upgrade and rollback. It refuses wrong settings and to strand replicas or voters, and grows the
+# volumes. It gets a Role for the StatefulSet and its claims.
 upgradeCheck:
   enabled: true
   podAnnotations: {} # such as sidecar.istio.io/inject: "false"
@@ -155,7 +164,7 @@ serviceMonitor:
   interval: ""
   tlsConfig: {} # with TLS, `ca` and `serverName` are there already
   relabelings: []
-  # With require_login: a secret with the key `token`, of a user who may DESCRIBE the cluster. Default: that of `restart`.
+  # With access control: a secret with the key `token`, of a user who may DESCRIBE the cluster. Default: that of `restart`.
   tokenSecret: ""
 
 # A mirror that copies another cluster into this one: docs/cli/mirror.md.

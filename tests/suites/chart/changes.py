@@ -65,6 +65,7 @@ TIERED = f"""
 tier: {{location: "s3://{BUCKET}/main", credentialsSecret: reader}}
 backup: {{enabled: true, every: 2s, credentialsSecret: writer, tokenSecret: penstock-tiers-administrator}}
 """
+TRIAL = "--set config.security.allow_insecure_listen=true"
 FILL = (
     "penstock topic create orders --partitions 6 --replication-factor 3 && seq 100 | penstock produce orders"
     " && penstock topic create other"
@@ -324,6 +325,46 @@ class TestFormer:
         return str(re.findall(r"penstock_\w{16}_\S+", release.logs(1))[0])
 
 
+class TestOpen:
+    name = "penstock-open"
+
+    def test_an_open_release_upgrades_only_with_the_operators_word(self, release: Release) -> None:
+        values = "{storage: {size: 1Gi}, image: {tag: previous}}"
+        release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f -", values)
+        release.wait()
+        release.shell(FILL)
+        pods = release.pods()
+        assert TRIAL in release.upgrade("--set image.tag=", fails=True)
+        for tag in ("previous", ""):
+            said = release.upgrade(f"{TRIAL} --set image.tag={tag},config.limits.store_byts=1", fails=True)
+            assert "would refuse its settings" in said
+        assert release.pods() == pods
+        release.upgrade(f"{TRIAL} --set image.tag=")
+        assert not release.pods() & pods
+        assert_nothing_lost(release)
+
+    def test_in_the_first_hour_a_lost_disk_waits_for_the_others_and_joins(self, release: Release) -> None:
+        names = [f"{self.name}-{node_id}" for node_id in (1, 2, 3)]
+        release.kubelet.held |= set(names[1:])
+        release.run(f"kubectl delete pvc data-{names[0]} --wait=false")
+        release.run(f"kubectl delete pod {' '.join(names)} --grace-period=1")
+        until(lambda: "node 2 does not answer" in release.logs(1), what="node 1 to ask")
+        release.kubelet.held.clear()
+        until(lambda: "joining it" in release.logs(1), what="node 1 to join")
+        release.wait()
+        assert_nothing_lost(release)
+
+
+class TestRights:
+    name = "penstock-rights"
+
+    def test_an_upgrade_says_who_loses_rights(self, release: Release) -> None:
+        release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f - --set image.tag=previous", FORMER_SECURE)
+        release.wait()
+        release.shell("penstock acl add '*' --read topic:news")
+        assert "topic:news" in release.upgrade("--set image.tag=")
+
+
 class TestSmall:
     name = "penstock-small"
 
@@ -331,7 +372,7 @@ class TestSmall:
         values = json.dumps({"nodeSelector": {"kubernetes.io/hostname": "machine-1"}, "storage": {"size": "1Gi"}})
         release.run(f"helm install {self.name} {HOME}/former/{CHART} -f -", values)
         release.wait()
-        assert "Some pods share a machine" in release.upgrade("--set restart.waitSeconds=3000")
+        assert "Some pods share a machine" in release.upgrade(f"--set restart.waitSeconds=3000 {TRIAL}")
         release.shell(FILL)
 
     def test_without_a_majority_a_pod_does_not_wait(self, release: Release) -> None:
@@ -344,9 +385,8 @@ class TestSmall:
 
     def test_the_only_node_does_not_wait(self, release: Release) -> None:
         release.run("kubectl delete persistentvolumeclaims --all")
-        release.run(
-            f"helm install {self.name} {CHART} --set replicas=1,voters=1,storage.size=1Gi,restart.waitSeconds=3000"
-        )
+        settings = "replicas=1,voters=1,storage.size=1Gi,restart.waitSeconds=3000"
+        release.run(f"helm install {self.name} {CHART} {TRIAL} --set {settings}")
         release.wait()
         lookup = "getent hosts ${PENSTOCK_HOST#*.}. || true"
         until(lambda: release.shell(lookup), what="DNS to forget that the former release was uninstalled")

@@ -1,6 +1,6 @@
 """A container without an engine: its own network, processes and read-only root, and no privileges.
 
-The image is this checkout with its Python, laid out as the Dockerfile does. The tag `former` is the former commit.
+The image is this checkout with its Python, laid out as the Dockerfile does. The tags in COMMITS are older commits.
 """
 
 import itertools
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.suites.chart.control_plane import HOST, shell
-from tests.suites.chart.suite import HOME, ROOT
+from tests.suites.chart.suite import COMMITS, HOME, ROOT
 
 IMAGE_COMMAND = ("python", "/opt/penstock/container.py", "start")
 IMAGE_VARIABLES = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", "HOME": "/run/penstock"}
@@ -64,7 +64,7 @@ class Container:
         variables = {**IMAGE_VARIABLES, "PYTHONPYCACHEPREFIX": BYTECODE, **variables}
         self._variables = [f"{name}={value}" for name, value in variables.items()]
         self._user = user
-        source = HOME / "former" if tag == "former" else ROOT
+        source = HOME / tag if tag in COMMITS else ROOT
         with suppress(ValueError):
             (source / Path(sys.prefix).relative_to(ROOT)).mkdir(exist_ok=True)
         bytecode = HOME.with_name("chart-bytecode") / f"{source.name}-{user}"

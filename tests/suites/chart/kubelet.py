@@ -170,7 +170,7 @@ class Pod:
                     found[variable["name"]] = fields.get(reference["fieldPath"], "")
                 case {"secretKeyRef": reference} | {"configMapKeyRef": reference} as source:
                     kind = "secrets" if "secretKeyRef" in source else "configmaps"
-                    if data := self._data(kind, reference["name"], reference):
+                    if reference["key"] in (data := self._data(kind, reference["name"], reference)):
                         found[variable["name"]] = data[reference["key"]].decode()
                 case None:
                     value = variable.get("value", "")  # the API server leaves an empty one out

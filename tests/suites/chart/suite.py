@@ -9,8 +9,8 @@ from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
 from tests.suites import running
 from tests.suites.results import Result, of_pytest, with_exit_code
 
-FORMER = "360a9ad4"
-"""A commit with the chart of 0.15.0, whose releases must upgrade."""
+COMMITS = {"former": "360a9ad4", "previous": "2d4ce9af"}
+"""The commits with the charts of 0.15.0 and 0.21.0, whose releases must upgrade, by the tags of their images."""
 HOME = running.FOLDER / "chart"
 ROOT = Path(__file__).parents[3]
 FROM_CONDA = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
@@ -29,9 +29,10 @@ def run() -> list[Result]:
     if os.geteuid():
         raise running.UnavailableError("it needs root, to give each pod a network and a user")
     shutil.rmtree(HOME, ignore_errors=True)
-    (HOME / "former").mkdir(parents=True)
-    running.fetched(["git", "archive", f"--output={HOME}/former.tar", FORMER], ROOT)
-    running.fetched(["tar", "--extract", f"--file={HOME}/former.tar"], HOME / "former")
+    for tag, commit in COMMITS.items():
+        (HOME / tag).mkdir(parents=True)
+        running.fetched(["git", "archive", f"--output={HOME}/{tag}.tar", commit], ROOT)
+        running.fetched(["tar", "--extract", f"--file={HOME}/{tag}.tar"], HOME / tag)
     report = HOME / "report.xml"
     command = [
         "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",

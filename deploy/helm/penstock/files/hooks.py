@@ -1,11 +1,12 @@
 """What the chart runs in the image before a node stops, and before a release changes.
 
-The chart brings this file along, and a release may keep an older image. So it uses only the command line, the metrics
-and Python's own library.
+The chart brings this file along, and a release may keep an older image. So it uses only the command lines, the metrics,
+`complete` of container.py, and Python's own library.
 
     hooks.py stop                                 returns when the node may stop, or when waiting cannot help
-    hooks.py change NAME REPLICAS SIZE [OPTION]   refuses to strand replicas or voters, and grows the volumes
+    hooks.py change NAME REPLICAS SIZE [OPTION]   refuses what would harm the cluster, and grows the volumes
 
+`change` refuses to strand replicas or voters, and the `node.toml` beside this file if a node would refuse it.
 `--back` allows a smaller size, as in a rollback. The volumes then stay as large as they are. `--cluster-id=ID` refuses
 to give the nodes another id than they have.
 """
@@ -13,11 +14,13 @@ to give the nodes another id than they have.
 import json
 import os
 import re
+import runpy
 import signal
 import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -33,6 +36,10 @@ PAUSE_S = 2
 ELECTION_S = 30
 """How long a stopping pod waits for the cluster to find a controller."""
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+CONTAINER = "/opt/penstock/container.py"
+SETTINGS = Path(__file__).with_name("node.toml")
+EXIT_SETTINGS = 2
+"""The exit code with which penstockd refuses its settings or options."""
 NO_CONTROLLER = re.compile(r"no controller")
 BY_DESIGN = re.compile(r"the whole cluster stops|but needs \d+ in-sync replicas|and \d+ more partitions")
 """Objections of `restart-check` that never end if they hold while all nodes are in sync."""
@@ -200,6 +207,45 @@ def log(text: str) -> None:
 # ---- before a release changes
 
 
+def try_settings(name: str, node_id: int) -> str:
+    """Return what the image's node says of its settings. Raises RefusedError if it would not start with them."""
+    refused, container = f"node {node_id} would refuse its settings", runpy.run_path(CONTAINER)
+    own = {"PENSTOCK_NODE_ID": str(node_id), "PENSTOCK_HOST": f"{name}-{node_id}.{os.environ['PENSTOCK_DOMAIN']}"}
+    with tempfile.TemporaryDirectory() as folder:
+        config = Path(folder, "node.toml")
+        try:
+            config.write_text(container["complete"](SETTINGS.read_text(), os.environ | own))
+        except container["SetupError"] as error:
+            raise RefusedError(f"{refused}: {error}") from error
+        start = ["penstockd", "start", "--config", str(config)]
+        done = subprocess.run([*start, "--dry-run"], capture_output=True, text=True, check=False)  # noqa: S603  the image's own program
+        if done.returncode == EXIT_SETTINGS and "No such option" in done.stderr:
+            # An image before 0.22. Its node reads the settings, and then ends because this pod has no disk.
+            done = subprocess.run(start, capture_output=True, text=True, check=False)  # noqa: S603  the same
+            if done.returncode != EXIT_SETTINGS:
+                return ""
+    if done.returncode:
+        raise RefusedError(f"{refused}: {done.stderr.replace(f'{folder}/', '').strip()}")
+    return done.stdout.replace(f"{folder}/", "").strip()
+
+
+def check_settings(name: str, replicas: int) -> None:
+    """Raise RefusedError if a node would refuse its settings. Print who loses access by them."""
+    if replicas > 1:
+        try_settings(name, replicas)  # it has the highest ports, and may be no voter
+    print(try_settings(name, 1))
+
+
+def lost_rights() -> list[str]:
+    """Return who loses rights when the running nodes get the image's version. Node 1 is the last to get it."""
+    answer = penstock("cluster", "restart-check", "1", "--dry-run")
+    if "error" in answer:
+        said = answer["error"].get("message", "nothing")
+        advice = "With access control, set restart.tokenSecret"
+        return [f"the cluster could not be asked whether somebody loses rights: {said}. {advice}"]
+    return list(answer.get("after_upgrade", ()))
+
+
 def obstacles(brokers: Sequence[Mapping[str, Any]], metrics: Mapping[int, Metrics]) -> Iterator[tuple[str, str]]:
     """Yield what the nodes in `metrics` would take with them, and the command that mends it."""
     leaving = [broker for broker in reversed(brokers) if broker["node_id"] in metrics]
@@ -293,6 +339,7 @@ def check_cluster_id(statefulset: Mapping[str, Any], wanted: str) -> None:
 
 def change(name: str, replicas: int, size: str, *, may_go_back: bool, cluster_id: str = "") -> None:
     """Prepare for a release with these values. Raises RefusedError before anything changes."""
+    check_settings(name, replicas)
     namespace = (ACCOUNT / "namespace").read_text()
     path = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
     claims = f"/api/v1/namespaces/{namespace}/persistentvolumeclaims"
@@ -302,6 +349,8 @@ def change(name: str, replicas: int, size: str, *, may_go_back: bool, cluster_id
     nodes = present["spec"]["replicas"] if present else last_with_claim(name, claims)
     if replicas < nodes:
         check_scale_down(name, nodes, replicas)
+    if nodes:
+        print(*lost_rights(), sep="\n")
     if present is None:
         return
     former = requested(present["spec"]["volumeClaimTemplates"][0])

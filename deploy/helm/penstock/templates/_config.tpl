@@ -5,17 +5,8 @@
 {{- end }}
 {{- $name := include "penstock.name" . }}
 {{- $domain := include "penstock.domain" . }}
-{{- $clients := include "penstock.secret" (dict "root" . "for" "clients") }}
-{{- $nodes := include "penstock.secret" (dict "root" . "for" "nodes") }}
-{{- $security := dict "allow_insecure_listen" (not (and $clients $nodes)) }}
-{{- if $clients }}
-{{- $_ := set $security "tls" (dict "certificate" "/etc/penstock/clients/tls.crt" "key" "/etc/penstock/clients/tls.key") }}
-{{- end }}
-{{- if $nodes }}
-{{- $peers := dict "certificate" "/etc/penstock/nodes/tls.crt" "key" "/etc/penstock/nodes/tls.key" }}
-{{- $_ := set $security "peer_tls" (merge $peers (dict "ca" "/etc/penstock/nodes/ca.crt" "names" (list (print "*." $domain)))) }}
-{{- end }}
-{{- $security = mergeOverwrite $security (deepCopy .Values.config.security) -}}
+{{- $security := include "penstock.security" . | fromJson }}
+{{- include "penstock.checkSecurity" $security -}}
 node_id = ${PENSTOCK_NODE_ID}
 data_dir = "/var/lib/penstock"
 rack = "${PENSTOCK_RACK}"

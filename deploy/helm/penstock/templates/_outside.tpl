@@ -52,8 +52,7 @@ services   each with `suffix`, `type`, `values`, `ports`, and the `id` of its no
 {{- if not $outside.host }}
 {{- fail "set outside.host to the name or IPv4 address that clients outside connect to" }}
 {{- end }}
-{{- $security := .Values.config.security | default dict }}
-{{- $knowsUsers := or (eq (toString $security.access_control) "on") (eq (dig "tls" "client_certificates" "" $security) "required") }}
+{{- $knowsUsers := include "penstock.hasLogins" (include "penstock.security" . | fromJson) }}
 {{- $isEncrypted := include "penstock.secret" (dict "root" . "for" "clients") }}
 {{- if not (or (and $knowsUsers $isEncrypted) $outside.allowInsecure) }}
 {{- fail "whoever reaches outside.host could read and write everything: set tls.clients and config.security.access_control, or on a network that you trust outside.allowInsecure=true" }}

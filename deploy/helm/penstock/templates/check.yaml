@@ -1,21 +1,28 @@
-{{- /* A job that refuses to strand replicas or voters or to change the cluster's id, and grows the volumes, before anything else changes.
+{{- /* A job that runs before anything else changes. It refuses settings that the nodes would refuse, to strand replicas
+or voters, and to change the cluster's id. It says who loses rights, and grows the volumes.
 
-An upgrade runs it only if it lowers the replicas or changes the size, or if the chart cannot see whether it does. What a
-rollback to this revision will change is not known yet. The job uses nothing else of the release: Argo CD also runs it
-before the first sync. */}}
+The job uses nothing else of the release: Argo CD also runs it before the first sync. */}}
 {{- $check := .Values.upgradeCheck | default dict }}
 {{- if dig "enabled" true $check }}
 {{- $name := include "penstock.name" . }}
 {{- $online := include "penstock.online" . }}
-{{- $events := $online | empty | ternary "pre-upgrade" "pre-rollback" }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $size := (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
-{{- if or (lt (int $.Values.replicas) (int .spec.replicas)) (ne (include "penstock.bytes" $size) (include "penstock.bytes" $.Values.storage.size)) }}
-{{- $events = "pre-upgrade,pre-rollback" }}
+{{- $events := $online | empty | ternary "pre-upgrade" "pre-upgrade,pre-rollback" }}
+{{- $config := include "penstock.config" . }}
+{{- /* Of the nodes' variables, the job gets only those that their configuration uses. hooks.py sets the id and the host. */}}
+{{- $variables := dict "PENSTOCK_RACK" (dict "value" "") "PENSTOCK_MACHINE" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName"))) }}
+{{- $_ := set $variables "PENSTOCK_CLUSTER_ID" (dict "value" (include "penstock.clusterId" .)) }}
+{{- range .Values.env }}
+{{- $_ := set $variables .name . }}
 {{- end }}
+{{- $env := list }}
+{{- $envFrom := list }}
+{{- range regexFindAll "\\$\\{\\w+" $config -1 | uniq }}
+{{- $variable := trimPrefix "${" . }}
+{{- if has $variable (list "PENSTOCK_NODE_ID" "PENSTOCK_HOST") }}
+{{- else if hasKey $variables $variable }}
+{{- $env = append $env (merge (dict "name" $variable) (get $variables $variable)) }}
 {{- else }}
-{{- if $online }}
-{{- $events = "pre-upgrade,pre-rollback" }}
+{{- $envFrom = $.Values.envFrom }}
 {{- end }}
 {{- end }}
 {{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
@@ -50,10 +57,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{- $first | nindent 2 }}
 data: {{- (.Files.Glob "files/hooks.py").AsConfig | nindent 2 }}
+  node.toml: {{ toJson $config }}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "penstock.metadata" (dict "root" . "suffix" "-check" "annotations" (merge (dict "helm.sh/hook-output-log-policy" "hook-failed") $hook)) | nindent 2 }}
+{{- /* It stays for a while, because older versions of Helm do not show its log. */}}
+{{- $last := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation" "helm.sh/hook-output-log-policy" "hook-succeeded,hook-failed" }}
+metadata: {{- include "penstock.metadata" (dict "root" . "suffix" "-check" "annotations" $last) | nindent 2 }}
 spec:
   backoffLimit: 0
   activeDeadlineSeconds: 240 # less than Helm waits by default, so that the job does nothing after Helm has given up
@@ -78,7 +88,11 @@ spec:
           {{- else }}
           args: [{{ print "--cluster-id=" (include "penstock.clusterIdOfNodes" .) | quote }}]
           {{- end }}
+          {{- with $envFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           env:
+            {{- toYaml $env | nindent 12 }}
             - {name: PENSTOCK_BOOTSTRAP, value: "{{ $name }}:9092"}
             - {name: PENSTOCK_DOMAIN, value: {{ include "penstock.domain" . }}}
             {{- if $tls }}

@@ -8,7 +8,7 @@ data:
   node.toml: {{ toJson . }}
 ---
 {{- end }}
-{{- /* Not part of the configuration, so that an upgrade which changes nothing restarts nothing. */}}
+{{- /* Not part of the configuration, so that neither the time nor more replicas restart a pod. */}}
 {{- $founding := print $name "-founding" }}
 {{- $until := .Values.newClusterUntil }}
 {{- if not $until }}
@@ -25,3 +25,8 @@ kind: ConfigMap
 metadata: {{- include "penstock.metadata" (dict "root" . "suffix" "-founding") | nindent 2 }}
 data:
   until: {{ $until | quote }}
+  {{- $others := list }}
+  {{- range untilStep (int (add1 .Values.voters)) (int (add1 .Values.replicas)) 1 }}
+  {{- $others = append $others (printf "%d=%s-%d.%s:9093" . $name . (include "penstock.domain" $)) }}
+  {{- end }}
+  nonVoters: {{ join "," $others | quote }}

@@ -18,12 +18,13 @@ spec:
       scheme: https
       tlsConfig: {{- include "penstock.override" (list $own $tls) | nindent 8 }}
       {{- end }}
-      {{- if .Values.config.security.require_login }}
+      {{- $security := include "penstock.security" . | fromJson }}
+      {{- if or $security.require_login (not (or $security.allow_insecure_listen (include "penstock.requiresCertificates" $security))) }}
       {{- with $monitor.tokenSecret | default .Values.restart.tokenSecret }}
       authorization: {credentials: {name: {{ . | quote }}, key: token}}
       {{- else }}
       {{- if not (hasKey $tls "cert") }}
-      {{- fail "with require_login, Prometheus needs a token of a user who may DESCRIBE the cluster: set serviceMonitor.tokenSecret" }}
+      {{- fail "Prometheus needs a token of a user who may DESCRIBE the cluster: set serviceMonitor.tokenSecret" }}
       {{- end }}
       {{- end }}
       {{- end }}

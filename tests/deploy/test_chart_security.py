@@ -1,0 +1,153 @@
+"""The chart opens nothing by itself, and its check refuses the settings that a node would refuse."""
+
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from deploy.helm.penstock.files import hooks
+from penstock.node.settings.config import ConfigError
+from tests.deploy.test_chart import HELM, NODE_PORTS, configuration, pod_file, rendered, template
+from tests.deploy.test_chart_upgrades import chart_that_finds
+from tests.docs.repository import ROOT
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")]
+CLIENTS, NODES = "clients: {secret: clients}", "nodes: {secret: nodes}"
+BOTH, LOGINS = f"{CLIENTS}, {NODES}", 'access_control: "on"'
+CERTIFICATES = "tls: {client_ca: /etc/penstock/clients/ca.crt, client_certificates: required}"
+POLICY, CHECK = ("NetworkPolicy", "log-penstock"), ("Job", "log-penstock-check")
+
+
+def values_of(tls, security):
+    return f"tls: {{{tls}}}\nconfig: {{security: {{{security}}}}}\n"
+
+
+@pytest.mark.parametrize(
+    ("tls", "security", "advice"),
+    [
+        ("", "", "set tls.clients, set tls.nodes, set config.security.access_control"),
+        (CLIENTS, LOGINS, "set tls.nodes"),
+        (NODES, LOGINS, "set tls.clients"),
+        (BOTH, "", "set config.security.access_control"),
+        (BOTH, "access_control: report", "set config.security.access_control"),
+        (BOTH, "tls: {client_ca: /ca.crt}", "set config.security.access_control"),
+        (BOTH, f"{LOGINS}, tls: {{plaintext: true}}", "remove config.security.tls.plaintext"),
+        (BOTH, f"{LOGINS}, peer_tls: {{mode: used}}", "remove config.security.peer_tls.mode"),
+    ],
+)
+def test_open_nodes_need_the_operators_word_and_a_node_agrees(tls, security, advice, tmp_path):
+    refused = template(values_of(tls, security))
+    assert refused.returncode
+    assert advice in refused.stderr
+    assert "--set config.security.allow_insecure_listen=true" in refused.stderr
+    resources = rendered(values_of(tls, f"allow_insecure_listen: true, {security}"))
+    configuration(resources, 1, tmp_path)
+    files = resources["StatefulSet", "log-penstock"]["spec"]["template"]["metadata"]["annotations"]
+    files["penstock/node.toml"] = files["penstock/node.toml"].replace("allow_insecure_listen = true", "")
+    with pytest.raises(ConfigError, match="allow_insecure_listen"):
+        configuration(resources, 1, tmp_path)
+
+
+@pytest.mark.parametrize("security", [LOGINS, CERTIFICATES])
+def test_tls_and_logins_are_enough(security, tmp_path):
+    resources = rendered(values_of(BOTH, security))
+    assert "allow_insecure_listen" not in pod_file(resources, "config")
+    assert configuration(resources, 1, tmp_path).peer_tls
+
+
+def test_the_word_false_in_quotes_allows_nothing():
+    assert "without quotes" in template(values_of("", "allow_insecure_listen: 'false'")).stderr
+
+
+def test_the_manuals_installations_are_accepted():
+    manual = (ROOT / "docs/operations/kubernetes.md").read_text()
+    (settings,) = re.findall(r"^helm install .*\\\n +--set (config\.security\S+)$", manual, re.MULTILINE)
+    assert settings == "config.security.allow_insecure_listen=true"
+    (values,) = (block for block in re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL) if "administrator:" in block)
+    assert "allow_insecure_listen" not in pod_file(rendered(values), "config")
+
+
+def test_only_nodes_reach_the_port_for_peers_and_everybody_the_others():
+    resources = rendered(NODE_PORTS)
+    policy, nodes = resources[POLICY]["spec"], resources["StatefulSet", "log-penstock"]["spec"]
+    of_nodes, of_all = policy["ingress"]
+    assert [{"podSelector": policy["podSelector"]}] == of_nodes["from"] == [{"podSelector": nodes["selector"]}]
+    ports = {port["name"]: port["containerPort"] for port in nodes["template"]["spec"]["containers"][0]["ports"]}
+    peers, for_tcp = ports.pop("peers"), [rule for rule in of_all["ports"] if "protocol" not in rule]
+    assert not any(rule["port"] <= peers <= rule.get("endPort", rule["port"]) for rule in for_tcp)
+    assert set(ports.values()) == {rule["port"] for rule in for_tcp if "endPort" not in rule}
+
+
+@pytest.mark.parametrize(
+    ("name", "selector", "allows_clients"),
+    [
+        ("deny-all", {}, False),
+        ("ours", {"matchLabels": {"app.kubernetes.io/name": "penstock"}}, False),
+        ("ours", {"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["web"]}]}, False),
+        ("other", {"matchLabels": {"app.kubernetes.io/name": "web"}}, True),
+        ("other", {"matchExpressions": [{"key": "team", "operator": "Exists"}]}, True),
+        ("log-penstock", {}, True),
+    ],
+)
+def test_the_policy_lets_in_nobody_whom_another_one_keeps_out(name, selector, allows_clients, tmp_path):
+    other = {"metadata": {"name": name}, "spec": {"podSelector": selector, "policyTypes": ["Ingress"]}}
+    rules = rendered("", chart_that_finds(tmp_path, "NetworkPolicy", {"items": [other]}))[POLICY]["spec"]["ingress"]
+    assert any("from" not in rule for rule in rules) == allows_clients
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch, capsys):
+    """Run the job of some values with the real penstockd, and return its exit code, its log, and its other calls."""
+
+    def run(values, answer=None):
+        resources, calls = rendered(values), []
+        (job,) = resources[CHECK]["spec"]["template"]["spec"]["containers"]
+        config = resources["ConfigMap", "log-penstock-check"]["data"]["node.toml"]
+        assert config == pod_file(resources, "config").rstrip("\n")
+        (tmp_path / "node.toml").write_text(config)
+        (tmp_path / "namespace").write_text("data")
+        monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}")
+        for variable in job["env"]:
+            monkeypatch.setenv(variable["name"], variable.get("value", "machine-1"))
+        monkeypatch.setattr(hooks, "CONTAINER", str(ROOT / "deploy/docker/container.py"))
+        monkeypatch.setattr(hooks, "SETTINGS", tmp_path / "node.toml")
+        monkeypatch.setattr(hooks, "ACCOUNT", tmp_path)
+        present = resources["StatefulSet", "log-penstock"]
+        monkeypatch.setattr(hooks, "kubernetes", lambda *call: calls.append(call) or present)
+        monkeypatch.setattr(hooks, "penstock", lambda *_: answer or {})
+        return hooks.main([*job["command"][2:], *job["args"]]), "".join(capsys.readouterr()), calls
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("values", "problem"),
+    [
+        ("config: {limits: {store_byts: 1}}", "store_byts"),
+        (values_of(BOTH, f"{LOGINS}, require_login: 'yes'"), "require_login"),
+        ("config: {kafka: {auto_create_topics: '${AUTO}'}}", "the environment variables AUTO"),
+    ],
+)
+def test_the_check_refuses_what_a_node_would_before_it_changes_anything(check, values, problem):
+    code, log, calls = check(values)
+    assert (code, calls) == (1, [])
+    assert "would refuse its settings" in log
+    assert problem in log
+
+
+def test_the_check_knows_the_nodes_variables_and_says_who_loses_rights(check):
+    values = values_of(BOTH, "access_control: 'on', certificate_names: ['${RULE}']")
+    values += "env: [{name: RULE, value: DEFAULT}, {name: PENSTOCK_TOKEN, value: of-the-nodes}]"
+    code, log, _ = check(values, {"after_upgrade": ["an ACL for User:* ends for callers without a login"]})
+    assert code == 0, log
+    assert "/metrics" in log
+    assert "an ACL for User:*" in log
+    assert os.environ.get("PENSTOCK_TOKEN") != "of-the-nodes"
+
+
+def test_a_cluster_that_is_down_can_be_upgraded(check):
+    code, log, _ = check("replicas: 1\nvoters: 1", {"error": {"message": "no node runs"}})
+    assert code == 0
+    assert "could not be asked whether somebody loses rights: no node runs" in log
