@@ -33,7 +33,10 @@ class NoAnswerError(Exception):
 async def ask(node: NodeAddressee, address: Endpoint, tls: InterNodeTls | None) -> Stage:
     """Return the stage of a node. Raises NoAnswerError."""
     async with grpcio_channel(str(address), None if tls is None else tls.channel()) as channel:
-        call = raft_pb2_grpc.RaftServiceStub(channel).Exchange(iter(()), metadata=metadata_for(node), timeout=TIMEOUT_S)
+        call = raft_pb2_grpc.RaftServiceStub(channel).Exchange(metadata=metadata_for(node), timeout=TIMEOUT_S)
+        with contextlib.suppress(grpc.aio.AioRpcError, grpc.aio.InternalError):  # the call's status says why
+            await call.wait_for_connection()
+            await call.done_writing()
         if await call.code() is grpc.StatusCode.OK:
             return Stage.STARTED
         try:

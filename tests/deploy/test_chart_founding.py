@@ -103,7 +103,7 @@ class Pods:
 def test_pods_found_once_in_any_order_and_a_lost_disk_waits_for_those_that_are_silent(tmp_path):
     with closing(Pods(tmp_path)) as pods:
         pods.start(3, 2)
-        pods.wait_for_log(3, "node 1 does not answer")
+        pods.wait_for_log(3, "node 1 does not answer at [^;]*connection refused")
         assert pods.has_empty_disk(3)
         pods.kill(3)
         pods.start(1, 3)
