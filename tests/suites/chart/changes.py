@@ -6,6 +6,7 @@ Pods may wait longer than any step does, so one that waits in vain fails its ste
 import json
 import re
 import signal
+import subprocess
 import threading
 import time
 import traceback
@@ -20,7 +21,7 @@ from tests.suites.chart import control_plane, provider
 from tests.suites.chart.control_plane import HOST, Object, api, until
 from tests.suites.chart.kubelet import TICK_S, Kubelet
 from tests.suites.chart.release import CHART, DNS_ANNOTATION, Release
-from tests.suites.chart.suite import HOME
+from tests.suites.chart.suite import HOME, ROOT
 
 SECURE = """
 restart: {waitSeconds: 3000}
@@ -127,6 +128,16 @@ def rendered_check(release: Release, settings: str) -> str:
     said = release.run(f"kubectl logs job/{release.name}-check") if "failed" in status else ""
     release.run("kubectl delete -f -", job)
     return said
+
+
+def check_by_the_manual(release: Release, settings: str) -> str:
+    """Run the job alone with the manual's commands, and return what they print."""
+    blocks = re.findall(r"```shell\n(.*?)```", (ROOT / "docs/operations/kubernetes.md").read_text(), re.DOTALL)
+    (script,) = (block for block in blocks if "helm get values" in block)
+    script = re.sub(r"(?<= )penstock\b|(?<=job/)penstock", release.name, script)
+    script = re.sub(r"\b(helm|kubectl) ", rf"\1 --namespace {release.name} ", script)
+    script = script.replace("--show-only", f"{settings} --show-only")
+    return subprocess.run(["sh", "-ec", script], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 def restart_during_a_rollout(release: Release, settings: str) -> None:
@@ -314,7 +325,8 @@ class TestFormer:
         prepare = "penstock user create operator >&2 && penstock acl add operator --describe cluster >&2"
         token = release.shell(f"{prepare} && penstock user token create operator", self._token(release)).strip()
         release.run(f"kubectl create secret generic operator --from-literal=token={token}")
-        release.upgrade("--set restart.tokenSecret=operator,image.tag=")
+        release.upgrade("--set restart.tokenSecret=operator")
+        release.upgrade("--set image.tag=")  # these nodes show their metrics only to pods with a token
         assert_nothing_lost(release, self._token(release))
         assert all(broker["machine"] for broker in release.brokers())
 
@@ -362,7 +374,10 @@ class TestRights:
         release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f - --set image.tag=previous", FORMER_SECURE)
         release.wait()
         release.shell("penstock acl add '*' --read topic:news")
-        assert "topic:news" in release.upgrade("--set image.tag=")
+        pods = release.pods()
+        assert "lose the ACL" in check_by_the_manual(release, "--set image.tag=")
+        assert release.pods() == pods
+        assert "lose the ACL" in release.upgrade("--set image.tag=")
 
 
 class TestSmall:
