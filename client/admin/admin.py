@@ -903,6 +903,19 @@ class Admin:
         )
         return answer.visible
 
+    async def delete_transactional_id(self, transactional_id: str, *, validate_only: bool = False) -> None:
+        """Delete a transactional id, so that it does not count for a quota. It must have no open transaction.
+
+        A producer that still uses it is fenced, and one that starts later may use it again. Raises OutcomeUnknownError
+        if the answer was lost.
+        """
+        await self._caller.change(
+            lambda c: c.transactions.DeleteTransactionalId,
+            transaction_pb.DeleteTransactionalIdRequest(transactional_id=transactional_id, validate_only=validate_only),
+            transaction_pb.DeleteTransactionalIdResponse,
+            repeatable=validate_only,
+        )
+
     # -- schemas
 
     async def register_schema(

@@ -656,6 +656,14 @@ class Admin(BlockingClient):
         """
         return self._run(self._inner.abort_transaction(transactional_id))
 
+    def delete_transactional_id(self, transactional_id: str, *, validate_only: bool = False) -> None:
+        """Delete a transactional id, so that it does not count for a quota. It must have no open transaction.
+
+        A producer that still uses it is fenced, and one that starts later may use it again. Raises OutcomeUnknownError
+        if the answer was lost.
+        """
+        self._run(self._inner.delete_transactional_id(transactional_id, validate_only=validate_only))
+
     def register_schema(
         self,
         subject: str,

@@ -18,7 +18,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_problem
 from penstock.protocol.prefix_quotas import QuotaKey
 from penstock.protocol.reasons import Reason
-from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.protocol.topic_settings import DEFAULT_REPLICATION_FACTOR, TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import mirrors, topic_config, topic_rules
 from penstock.raft.metadata.command import (
@@ -45,7 +45,6 @@ from penstock.raft.metadata.records import config_record
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 
-DEFAULT_REPLICATION_FACTOR = 3
 MAX_REQUEST_ID = 255
 TOPIC_ID_BYTES = 16
 
@@ -60,8 +59,13 @@ class TopicChangePlan(NamedTuple):
 # ---- create
 
 
-def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int) -> TopicChangePlan:
-    """Plan a new topic, or return the one that the same request_id created. Raises PenstockError."""
+def plan_create(
+    image: MetadataImage, request: v1.CreateTopicRequest, topic_id: bytes, seed: int, *, is_exempt: bool = False
+) -> TopicChangePlan:
+    """Plan a new topic, or return the one that the same request_id created. Raises PenstockError.
+
+    If it `is_exempt`, it may exceed a quota. Only then does the command say so, which needs a higher feature level.
+    """
     check_name(request.name)
     earlier = _made_earlier(image, request)
     if earlier is not None:
@@ -69,10 +73,14 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
     if request.name in image.topic_ids:
         text = f"a topic named {request.name!r} already exists"
         raise PenstockError(Reason.TOPIC_EXISTS, text, {"topic": request.name})
-    if not (request.config.mirror or request.config.restoring):
-        _check_quota(image, request.name, len(request.assignments) or request.partitions or 1)
+    partitions = len(request.assignments) or request.partitions or 1
+    if not (request.config.mirror or request.config.restoring or is_exempt):
+        _check_quota(image, request.name, partitions)
     assigned = _assigned(image, request) if request.assignments else _placed(image, request, seed)
-    config = _storable(image, _as_chosen(_initial_config(request.config, len(assigned[0])), request.config))
+    config = _as_chosen(_initial_config(request.config, len(assigned[0])), request.config)
+    if not (request.assignments or request.replication_factor) and len(assigned[0]) < DEFAULT_REPLICATION_FACTOR:
+        config = topic_rules.awaiting_replicas(config)
+    config = _storable(image, config)
     _check_queues(image, request.name, None, config)
     if not request.assignments:
         _check_live(image, config.min_insync_replicas)
@@ -83,6 +91,7 @@ def plan_create(image: MetadataImage, request: v1.CreateTopicRequest, topic_id: 
         config=config_record(config),
         partitions=placements,
         request_id=request.request_id,
+        is_exempt_from_quota=is_exempt and bool(growth_problem(image, QuotaKey.PARTITIONS, request.name, partitions)),
     )
     topic = TopicInfo(topic_id, request.name, config, preview(image, placements, 0))
     return TopicChangePlan(pb.MetadataCommand(create_topic=command), topic)

@@ -285,6 +285,7 @@ DESCRIPTIONS: dict[type[Message], Describe] = {
     group.DeleteOffsetsRequest: _deleted_offsets,
     group.DeleteGroupRequest: lambda request, *_: [{"group": request.group_id, "deleted": True}],
     transaction.AbortTransactionRequest: _asked("transactional_id"),
+    transaction.DeleteTransactionalIdRequest: _asked("transactional_id"),
     queue.CreateQueueRequest: lambda request, *_: [
         {"queue": request.queue, "created": True, "topics": list(request.topics)}
     ],

@@ -348,6 +348,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListTransactions": FILTERED,
         "DescribeTransaction": MethodAccessRule(_field(DESCRIBE, TRANSACTIONAL_ID, "transactional_id")),
         "AbortTransaction": MethodAccessRule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id"), is_change=True),
+        "DeleteTransactionalId": MethodAccessRule(_field(WRITE, TRANSACTIONAL_ID, "transactional_id"), is_change=True),
     },
     "penstock.v1.QueueService": {
         "Take": _TAKE,

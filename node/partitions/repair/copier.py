@@ -36,6 +36,8 @@ PORTION_BYTES = 4 * RANGE_BYTES
 this size."""
 OUTDATED = "needs an upgrade"
 """Why a node is silent whose version has no repairs."""
+SLOW_LINK_TIMEOUT_S = 300.0
+"""The timeout for batches from a node that reads them in time, but has not delivered them in time."""
 
 
 class NoCopyError(Exception):
@@ -73,8 +75,12 @@ class RangeCopier:
         channels: dict[int, Callable[[], grpc.aio.Channel | None]],
         writes: AwaitedWrites,
         timeout_s: float,
+        late: set[int] | None = None,
     ) -> None:
-        """`channels` has one for each other replica, in the order in which to ask them; None if its node is down."""
+        """`channels` has one for each other replica, in the order in which to ask them; None if its node is down.
+
+        `late` has the nodes whose answers have timed out before. This copier adds to it.
+        """
         self.copied_bytes = 0
         self.whole_below = 0
         """How far `is_whole` has come."""
@@ -83,6 +89,7 @@ class RangeCopier:
         """The nodes that have not answered, and why."""
         self._partition, self._log, self._channels, self._writes = partition, log, channels, writes
         self._timeout_s = timeout_s
+        self._late = set() if late is None else late
         self._taken_over = (0, 0, 0)
         """The prefix of the log that this round has replaced: its end offset, the log's data id (`content[0]`, which
         shows whether it is still the same log), and `RepairedLog.applied_below` at that end."""
@@ -225,6 +232,10 @@ class RangeCopier:
     async def _ask(
         self, node: int, start: int, end: int, *, tombstones_below: int = 0, only_checks: bool = False
     ) -> RemoteRange | None:
+        timeout_s = self._timeout_s
+        # An answer without batches tells a slow link, which is worth waiting for, from a node or a disk that hangs.
+        if node in self._late and not only_checks and await self._ask(node, start, end, only_checks=True):
+            timeout_s = SLOW_LINK_TIMEOUT_S
         channel = None if node in self.silent else self._channels[node]()
         if channel is None:
             self.silent.setdefault(node, "is down")
@@ -233,8 +244,10 @@ class RangeCopier:
         request = pb.ReadRangeRequest(topic_id=topic_id, partition=index, start_offset=start, end_offset=end)
         request.tombstones_below, request.only_checks = tombstones_below, only_checks
         try:
-            remote = await read_remote(channel, request, self._timeout_s)
+            remote = await read_remote(channel, request, timeout_s)
         except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                self._late.add(node)
             is_old = error.code() is grpc.StatusCode.UNIMPLEMENTED
             self.silent[node] = OUTDATED if is_old else f"does not answer: {plain_reason(error.details() or '')}"
         except InvalidBatchError as error:

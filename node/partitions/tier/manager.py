@@ -339,7 +339,8 @@ class TierManager:
         if retention.retention_ms is None or (last_retention == retention and now_ms < last_ms + SEGMENT_MS):
             return
         self._searches[partition] = retention, now_ms
-        end, first_kept_ms = min(segment.end, partition.local_start), now_ms - retention.retention_ms
+        end = min(segment.end, partition.local_start)
+        first_kept_ms = retention.pause.first_kept(now_ms - retention.retention_ms)
 
         async def search() -> None:
             leader_epoch = partition.leader_epoch

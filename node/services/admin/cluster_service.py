@@ -187,7 +187,7 @@ def _sizes_by_topic(node_id: int, logs: Iterable[Log]) -> pb.ListLogsResponse:
         if (sizes := by_topic.get(log.key.topic_id)) is None:
             sizes = by_topic[log.key.topic_id] = response.topics.add(topic_id=log.key.topic_id)
         sizes.partitions.append(log.key.partition)
-        sizes.size_bytes.append(log.state.size_bytes)
+        sizes.size_bytes.append(log.stored_bytes)
     return response
 
 
@@ -232,6 +232,7 @@ def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo
         kept_for=partition.kept_for if partition is not None and partition.is_leader else "",
         tier_bytes=0 if partition is None or partition.tier is None else partition.tier.pointer.size_bytes,
         total_bytes=state.size_bytes if partition is None else total_bytes(partition, state.size_bytes),
+        producer_bytes=log.producer_bytes,
     )
 
 

@@ -67,7 +67,8 @@ _RENEW = (
 )
 _ROOM = (
     "add disk space, or raise store_bytes or store_map_bytes if one is set. Or delete records: "
-    "`penstock broker logs {node_id}` shows the sizes"
+    "`penstock broker logs {node_id}` shows the sizes (its producer_bytes, of request ids, go only with their topic or "
+    "after producer_expiry_ms)"
 )
 _LIMIT = "do what the message says. docs/operations/limits.md explains each limit"
 _QUOTA = (
@@ -175,7 +176,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         many=f"the stores of {{nodes}} are full, refuse writes and lead only if no other broker can: {_SPACE}",
     ),
     "STORE_NEARLY_FULL": ConditionText(
-        "no effect yet",
+        "no effect yet, except that prefixes beyond their quota can write only few dead letters and tombstones",
         f"{_ROOM}, and `penstock topic alter TOPIC --config retention_ms=MS` limits how long they are kept",
         one=f"the store of broker {{node_id}} is nearly full: {_SPACE}",
         many=f"the stores of {{nodes}} are nearly full: {_SPACE}",
@@ -552,8 +553,9 @@ CONDITIONS: Mapping[str, ConditionText] = {
     ),
     "DEAD_LETTERS_REFUSED": ConditionText(
         "jobs that are given up stay open, and nothing is lost; with 10,000 of them the queue is full",
-        "fix what the message says: create the dead-letter topic again, start its nodes, or give the user who has set "
-        "it the rights to read the queue's topics and to write to it. The letters then follow by themselves. "
+        "fix what the message says: create the dead-letter topic again, start its nodes, make room on their disks or "
+        "in its quota, or give the user who has set it the rights to read the queue's topics and to write to it. "
+        "The letters then follow by themselves. "
         "`penstock queue describe {queue}` names the topic",
     ),
     "QUEUE_WAITS_FOR_CLOCK": ConditionText(

@@ -6,6 +6,7 @@ Pods may wait longer than any step does, so one that waits in vain fails its ste
 import json
 import re
 import signal
+import subprocess
 import threading
 import time
 import traceback
@@ -20,7 +21,7 @@ from tests.suites.chart import control_plane, provider
 from tests.suites.chart.control_plane import HOST, Object, api, until
 from tests.suites.chart.kubelet import TICK_S, Kubelet
 from tests.suites.chart.release import CHART, DNS_ANNOTATION, Release
-from tests.suites.chart.suite import HOME
+from tests.suites.chart.suite import HOME, ROOT
 
 SECURE = """
 restart: {waitSeconds: 3000}
@@ -65,6 +66,7 @@ TIERED = f"""
 tier: {{location: "s3://{BUCKET}/main", credentialsSecret: reader}}
 backup: {{enabled: true, every: 2s, credentialsSecret: writer, tokenSecret: penstock-tiers-administrator}}
 """
+TRIAL = "--set config.security.allow_insecure_listen=true"
 FILL = (
     "penstock topic create orders --partitions 6 --replication-factor 3 && seq 100 | penstock produce orders"
     " && penstock topic create other"
@@ -126,6 +128,16 @@ def rendered_check(release: Release, settings: str) -> str:
     said = release.run(f"kubectl logs job/{release.name}-check") if "failed" in status else ""
     release.run("kubectl delete -f -", job)
     return said
+
+
+def check_by_the_manual(release: Release, settings: str) -> str:
+    """Run the job alone with the manual's commands, and return what they print."""
+    blocks = re.findall(r"```shell\n(.*?)```", (ROOT / "docs/operations/kubernetes.md").read_text(), re.DOTALL)
+    (script,) = (block for block in blocks if "helm get values" in block)
+    script = re.sub(r"(?<= )penstock\b|(?<=job/)penstock", release.name, script)
+    script = re.sub(r"\b(helm|kubectl) ", rf"\1 --namespace {release.name} ", script)
+    script = script.replace("--show-only", f"{settings} --show-only")
+    return subprocess.run(["sh", "-ec", script], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 def restart_during_a_rollout(release: Release, settings: str) -> None:
@@ -313,7 +325,8 @@ class TestFormer:
         prepare = "penstock user create operator >&2 && penstock acl add operator --describe cluster >&2"
         token = release.shell(f"{prepare} && penstock user token create operator", self._token(release)).strip()
         release.run(f"kubectl create secret generic operator --from-literal=token={token}")
-        release.upgrade("--set restart.tokenSecret=operator,image.tag=")
+        release.upgrade("--set restart.tokenSecret=operator")
+        release.upgrade("--set image.tag=")  # these nodes show their metrics only to pods with a token
         assert_nothing_lost(release, self._token(release))
         assert all(broker["machine"] for broker in release.brokers())
 
@@ -324,6 +337,49 @@ class TestFormer:
         return str(re.findall(r"penstock_\w{16}_\S+", release.logs(1))[0])
 
 
+class TestOpen:
+    name = "penstock-open"
+
+    def test_an_open_release_upgrades_only_with_the_operators_word(self, release: Release) -> None:
+        values = "{storage: {size: 1Gi}, image: {tag: previous}}"
+        release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f -", values)
+        release.wait()
+        release.shell(FILL)
+        pods = release.pods()
+        assert TRIAL in release.upgrade("--set image.tag=", fails=True)
+        for tag in ("previous", ""):
+            said = release.upgrade(f"{TRIAL} --set image.tag={tag},config.limits.store_byts=1", fails=True)
+            assert "would refuse its settings" in said
+        assert release.pods() == pods
+        release.upgrade(f"{TRIAL} --set image.tag=")
+        assert not release.pods() & pods
+        assert_nothing_lost(release)
+
+    def test_in_the_first_hour_a_lost_disk_waits_for_the_others_and_joins(self, release: Release) -> None:
+        names = [f"{self.name}-{node_id}" for node_id in (1, 2, 3)]
+        release.kubelet.held |= set(names[1:])
+        release.run(f"kubectl delete pvc data-{names[0]} --wait=false")
+        release.run(f"kubectl delete pod {' '.join(names)} --grace-period=1")
+        until(lambda: "node 2 does not answer" in release.logs(1), what="node 1 to ask")
+        release.kubelet.held.clear()
+        until(lambda: "joining it" in release.logs(1), what="node 1 to join")
+        release.wait()
+        assert_nothing_lost(release)
+
+
+class TestRights:
+    name = "penstock-rights"
+
+    def test_an_upgrade_says_who_loses_rights(self, release: Release) -> None:
+        release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f - --set image.tag=previous", FORMER_SECURE)
+        release.wait()
+        release.shell("penstock acl add '*' --read topic:news")
+        pods = release.pods()
+        assert "lose the ACL" in check_by_the_manual(release, "--set image.tag=")
+        assert release.pods() == pods
+        assert "lose the ACL" in release.upgrade("--set image.tag=")
+
+
 class TestSmall:
     name = "penstock-small"
 
@@ -331,7 +387,7 @@ class TestSmall:
         values = json.dumps({"nodeSelector": {"kubernetes.io/hostname": "machine-1"}, "storage": {"size": "1Gi"}})
         release.run(f"helm install {self.name} {HOME}/former/{CHART} -f -", values)
         release.wait()
-        assert "Some pods share a machine" in release.upgrade("--set restart.waitSeconds=3000")
+        assert "Some pods share a machine" in release.upgrade(f"--set restart.waitSeconds=3000 {TRIAL}")
         release.shell(FILL)
 
     def test_without_a_majority_a_pod_does_not_wait(self, release: Release) -> None:
@@ -344,9 +400,8 @@ class TestSmall:
 
     def test_the_only_node_does_not_wait(self, release: Release) -> None:
         release.run("kubectl delete persistentvolumeclaims --all")
-        release.run(
-            f"helm install {self.name} {CHART} --set replicas=1,voters=1,storage.size=1Gi,restart.waitSeconds=3000"
-        )
+        settings = "replicas=1,voters=1,storage.size=1Gi,restart.waitSeconds=3000"
+        release.run(f"helm install {self.name} {CHART} {TRIAL} --set {settings}")
         release.wait()
         lookup = "getent hosts ${PENSTOCK_HOST#*.}. || true"
         until(lambda: release.shell(lookup), what="DNS to forget that the former release was uninstalled")

@@ -139,6 +139,7 @@ class RaftHello(_message.Message):
     JOURNAL_IDS_FIELD_NUMBER: _builtins.int
     START_ID_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
+    TAKES_PARTS_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     """1"""
     cluster_id: _builtins.str
@@ -151,6 +152,8 @@ class RaftHello(_message.Message):
     """of the sender's process, as in its registration"""
     address: _builtins.str
     """"host:port" of the sender's peer listener, for messages to operators"""
+    takes_parts: _builtins.bool
+    """the sender understands MessagePart"""
     @_builtins.property
     def journal_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """as in Addressee, but whenever cluster_uuid begins with "upgraded:" """
@@ -167,10 +170,11 @@ class RaftHello(_message.Message):
         journal_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         start_id: _builtins.bytes = ...,
         address: _builtins.str = ...,
+        takes_parts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "journal_ids", b"journal_ids", "protocol", b"protocol", "start_id", b"start_id", "to_node", b"to_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "journal_ids", b"journal_ids", "protocol", b"protocol", "start_id", b"start_id", "takes_parts", b"takes_parts", "to_node", b"to_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -226,6 +230,7 @@ class RaftMessage(_message.Message):
     SNAPSHOT_PROGRESS_FIELD_NUMBER: _builtins.int
     FORWARD_FIELD_NUMBER: _builtins.int
     FORWARD_ANSWER_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     @_builtins.property
     def request_vote(self) -> Global___RequestVote: ...
@@ -249,6 +254,8 @@ class RaftMessage(_message.Message):
     def forward(self) -> Global___Forward: ...
     @_builtins.property
     def forward_answer(self) -> Global___ForwardAnswer: ...
+    @_builtins.property
+    def part(self) -> Global___MessagePart: ...
     def __init__(
         self,
         *,
@@ -264,16 +271,43 @@ class RaftMessage(_message.Message):
         snapshot_progress: Global___SnapshotProgress | None = ...,
         forward: Global___Forward | None = ...,
         forward_answer: Global___ForwardAnswer | None = ...,
+        part: Global___MessagePart | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["append_answer", b"append_answer", "append_entries", b"append_entries", "forward", b"forward", "forward_answer", b"forward_answer", "kind", b"kind", "pre_vote_answer", b"pre_vote_answer", "request_pre_vote", b"request_pre_vote", "request_vote", b"request_vote", "snapshot_chunk", b"snapshot_chunk", "snapshot_progress", b"snapshot_progress", "timeout_now", b"timeout_now", "vote_granted", b"vote_granted"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["append_answer", b"append_answer", "append_entries", b"append_entries", "forward", b"forward", "forward_answer", b"forward_answer", "kind", b"kind", "part", b"part", "pre_vote_answer", b"pre_vote_answer", "request_pre_vote", b"request_pre_vote", "request_vote", b"request_vote", "snapshot_chunk", b"snapshot_chunk", "snapshot_progress", b"snapshot_progress", "timeout_now", b"timeout_now", "vote_granted", b"vote_granted"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_answer", b"append_answer", "append_entries", b"append_entries", "forward", b"forward", "forward_answer", b"forward_answer", "kind", b"kind", "pre_vote_answer", b"pre_vote_answer", "request_pre_vote", b"request_pre_vote", "request_vote", b"request_vote", "snapshot_chunk", b"snapshot_chunk", "snapshot_progress", b"snapshot_progress", "term", b"term", "timeout_now", b"timeout_now", "vote_granted", b"vote_granted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_answer", b"append_answer", "append_entries", b"append_entries", "forward", b"forward", "forward_answer", b"forward_answer", "kind", b"kind", "part", b"part", "pre_vote_answer", b"pre_vote_answer", "request_pre_vote", b"request_pre_vote", "request_vote", b"request_vote", "snapshot_chunk", b"snapshot_chunk", "snapshot_progress", b"snapshot_progress", "term", b"term", "timeout_now", b"timeout_now", "vote_granted", b"vote_granted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["request_vote", "vote_granted", "request_pre_vote", "pre_vote_answer", "timeout_now", "append_entries", "snapshot_chunk", "append_answer", "snapshot_progress", "forward", "forward_answer"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["request_vote", "vote_granted", "request_pre_vote", "pre_vote_answer", "timeout_now", "append_entries", "snapshot_chunk", "append_answer", "snapshot_progress", "forward", "forward_answer", "part"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___RaftMessage: _TypeAlias = RaftMessage  # noqa: Y015
+
+@_typing.final
+class MessagePart(_message.Message):
+    """A part of a large encoded RaftMessage, sent with that message's term. The parts follow each other on one stream. One
+    with a term is from the leader, and serves as a heartbeat.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATA_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
+    is_last: _builtins.bool
+    def __init__(
+        self,
+        *,
+        data: _builtins.bytes = ...,
+        is_last: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "is_last", b"is_last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MessagePart: _TypeAlias = MessagePart  # noqa: Y015
 
 @_typing.final
 class RequestVote(_message.Message):
@@ -470,7 +504,7 @@ class SnapshotChunk(_message.Message):
     data: _builtins.bytes
     data_crc: _builtins.int
     sequence: _builtins.int
-    """echoed; only the answer to the latest chunk triggers the next"""
+    """echoed; the first answer to the latest data, or to a later question, triggers the next"""
     def __init__(
         self,
         *,
