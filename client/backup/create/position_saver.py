@@ -29,6 +29,7 @@ from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.plans.queue_plan import saved_state, state_at_start
 from penstock.client.errors import UnknownGroupError, UnknownQueueError
 from penstock.client.network.failures import UnknownCallError
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError
 from penstock.v1.queue_service_pb2 import QueueStatePage
 
@@ -45,6 +46,7 @@ class PositionSaver:
         self._cluster = destination.cluster
         self._leaders = leaders
         self._attempt = attempt
+        self._topics: dict[str, TopicDescription] = {}
 
     async def committed(self) -> list[GroupOffsetBackup]:
         """Return the committed offsets of all groups. If a coordinator fails, those of the former backup stand in."""
@@ -73,12 +75,14 @@ class PositionSaver:
         """Save the queues that have read these topics. With `every`, also save those that have read none of them."""
         partition_counts, names = {one.topic_id: len(one.partitions) for one in topics}, {one.name for one in topics}
         saved: dict[str, QueueBackup] = {}
+        self._topics = {one.name: one for one in topics}
 
         async def save(name: str, settings: Mapping[str, Any], pages: Sequence[QueueStatePage]) -> None:
             state, other_topics = saved_state(pages, partition_counts)
             if state.partitions or every:
                 read = tuple(sorted({one.topic for one in state.partitions}))
-                saved[name] = QueueBackup(name, settings, read, other_topics, await self._write_state(state))
+                written = await self._write_state(name, settings, state)
+                saved[name] = QueueBackup(name, settings, read, other_topics, written)
 
         async def read(queue: QueueSummary) -> None:
             with suppress(UnknownQueueError):  # it was deleted meanwhile
@@ -110,11 +114,14 @@ class PositionSaver:
             )
             return state_at_start(queue, former)
 
-    async def _write_state(self, state: QueueStatePage) -> str:
+    async def _write_state(self, queue: str, settings: Mapping[str, Any], state: QueueStatePage) -> str:
         """Write the state of a queue, and return the name of its object."""
         content = state.SerializeToString()
         await self._destination.write(METADATA + name_of(content), content)
-        self._attempt.first_jobs += positions.first_jobs(state)
+        named = settings["dead_letter_topic"]
+        names = {one.topic: dead_letter_topic_of(queue, named, one.topic) for one in state.partitions}
+        letter_topics = {topic: self._topics[name] for topic, name in names.items() if name in self._topics}
+        self._attempt.first_jobs += positions.first_jobs(state, letter_topics)
         return name_of(content)
 
     async def after_deletions(
@@ -169,5 +176,6 @@ class PositionSaver:
             then = QueueStatePage()
             if former is not None and queue.name in former_queues:
                 then = await self._former_state(former_queues[queue.name], former)
-            earlier.append(replace(queue, state=await self._write_state(positions.earlier_state(state, then))))
+            written = await self._write_state(queue.name, queue.settings, positions.earlier_state(state, then))
+            earlier.append(replace(queue, state=written))
         return positions.earlier_offsets(offsets, former, found), tuple(earlier)

@@ -74,19 +74,41 @@ def earlier_state(state: QueueStatePage, former: QueueStatePage) -> QueueStatePa
     saved = {(one.topic_id, one.partition): one for one in former.partitions}
     earlier = QueueStatePage()
     earlier.CopyFrom(state)
+    retried = {(one.topic_id, one.partition): one.offset for one in former.retried}
+    for position in earlier.retried:
+        position.offset = min(position.offset, retried.get((position.topic_id, position.partition), 0))
     for one in earlier.partitions:
         then = saved.get((one.topic_id, one.partition), QueuePartitionState(cursor=LOG_START))
         one.cursor = min(one.cursor, then.cursor)
         jobs = {job.offset: job for job in (*then.jobs, *one.jobs) if job.offset < one.cursor}
         one.ClearField("jobs")
         one.jobs.extend(jobs[offset] for offset in sorted(jobs))
+        # A letter that was retired since then may stand for a job that was done since then.
+        notes = {note.SerializeToString() for note in then.retired}
+        retired = [note for note in one.retired if note.SerializeToString() in notes]
+        one.ClearField("retired")
+        one.retired.extend(retired)
     return earlier
 
 
-def first_jobs(state: QueueStatePage) -> Iterator[tuple[LogId, int]]:
-    """Yield the offset of a queue's first unfinished job in each of its partitions."""
+def first_jobs(state: QueueStatePage, letter_topics: Mapping[str, TopicDescription]) -> Iterator[tuple[LogId, int]]:
+    """Yield the lowest offsets that a queue needs: of its unfinished jobs, and of its dead letters.
+
+    `letter_topics` has the dead-letter topics that are saved too, by the topics whose letters they take. A job that
+    a retry has opened needs its letter there, and not its record.
+    """
     for one in state.partitions:
-        yield LogId(one.topic_id, one.partition), one.jobs[0].offset if one.jobs else one.cursor
+        letters = letter_topics.get(one.topic)
+        by_record = (job.offset for job in one.jobs if letters is None or not job.HasField("letter"))
+        yield LogId(one.topic_id, one.partition), next(by_record, one.cursor)
+        if letters is not None:
+            by_letter = (job.letter for job in one.jobs if job.HasField("letter"))
+            yield from ((LogId(letters.topic_id, letter.partition), letter.offset) for letter in by_letter)
+    retried = {LogId(one.topic_id, one.partition): one.offset for one in state.retried}
+    for letters in {topic.topic_id: topic for topic in letter_topics.values()}.values():
+        if letters.config.finished_retention_ms is not None:  # a letter goes once its job is retried and done
+            logs = (LogId(letters.topic_id, index) for index in range(len(letters.partitions)))
+            yield from ((log, retried.get(log, 0)) for log in logs)
 
 
 def lowest(offsets: GroupOffsets, jobs: Iterable[tuple[LogId, int]], found: BackupEnds) -> Mapping[LogId, int]:

@@ -10,7 +10,7 @@ that the cluster had before. Of a topic being restored, `target.topic.name` is t
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
@@ -20,6 +20,7 @@ from penstock.client.admin.topic_config import config_message, config_of, reset_
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest, QueueBackup
+from penstock.client.backup.plans.letter_topics import is_letters_of
 from penstock.client.backup.plans.queue_plan import (
     lacks_priorities,
     pages_of,
@@ -30,7 +31,7 @@ from penstock.client.backup.plans.queue_plan import (
 from penstock.client.backup.plans.restore_options import RestoreOptions
 from penstock.client.backup.plans.restore_plan import TopicToRestore
 from penstock.client.errors import QueueExistsError, TopicExistsError
-from penstock.protocol.dead_letter_rules import dead_letter_obstacles
+from penstock.protocol.dead_letter_rules import dead_letter_obstacles, dead_letter_topic_of, origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUES
 from penstock.protocol.prefix_quotas import QUOTA
@@ -77,6 +78,25 @@ def _permitting(setting: str, cleanup_policy: str) -> str:
     if setting != "cleanup_policy":
         return "false"
     return "delete" if "delete" in cleanup_policy else "none"
+
+
+def _letter_topics(queue: str, named: str | None, topics: Iterable[str]) -> set[str]:
+    """Return the topics that take a queue's dead letters from these topics. `named` is its setting."""
+    return {named} if named else {dead_letter_topic_of(queue, None, topic) for topic in topics}
+
+
+def _saved_letter_topics(saved: QueueBackup) -> set[str]:
+    return _letter_topics(saved.name, saved.settings["dead_letter_topic"], saved.topics)
+
+
+def surviving_letter_topics(selected: Sequence[TopicToRestore], present: Mapping[str, TopicDescription]) -> set[str]:
+    """Return the default dead-letter topics that are chosen with their origins, and that the cluster has not lost."""
+    return {
+        name
+        for topic, name in selected
+        if name in present and present[name].topic_id.hex() == topic.topic_id and origin_topic(name)
+        if any(is_letters_of(name, origin.name) for origin in selected)
+    }
 
 
 async def queue_names(cluster: BackupAdmin) -> set[str] | None:
@@ -127,7 +147,7 @@ class QueueRestore:
         names = {target.topic.name for target in found}
         wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
         only_dead_letters_restored = [
-            one for one in manifest.queues if one.settings["dead_letter_topic"] in names and one not in wanted
+            one for one in manifest.queues if not names.isdisjoint(_saved_letter_topics(one)) and one not in wanted
         ]
         existing = await self._existing(wanted) if wanted or only_dead_letters_restored else set()
         for saved in [*wanted, *(one for one in only_dead_letters_restored if one.name in existing)]:
@@ -193,10 +213,11 @@ class QueueRestore:
         for topic, name in self._topics_of(saved):
             if topic.name in other_topics:
                 self._notes.append(f"queue {saved.name!r} goes on with topic {topic.name}, and does not get {name}")
-        dead_letter_topics = saved.settings["dead_letter_topic"], queue.settings.dead_letter_topic
+        letters_then = _saved_letter_topics(saved)
+        letters_now = _letter_topics(saved.name, queue.settings.dead_letter_topic, queue.topics)
         # The queue is changed if one of its topics is restored, or its dead-letter topic is.
         gets_state = bool(topics) or any(
-            (target.topic.name, target.name) == dead_letter_topics for target in self._found
+            target.topic.name in letters_then and target.name in letters_now for target in self._found
         )
         if gets_state and (queue.workers or (queue.counts and queue.counts.leased)):
             raise _refusal(saved.name, "it has workers: stop them, and wait until their leases have ended")
@@ -270,9 +291,9 @@ class QueueRestore:
             "Then run this again with `--skip-existing`"
         )
 
-    def _retried_before(self, state: QueueStatePage, settings: Mapping[str, Any] | None) -> Iterator[QueueOffset]:
-        """Yield how far a new queue has retried the letters of a dead-letter topic that an earlier run has restored."""
-        topic = None if settings is None else self._present.get(settings["dead_letter_topic"])
+    def _retried_before(self, state: QueueStatePage, name: str) -> Iterator[QueueOffset]:
+        """Yield how far a queue has retried the letters of a dead-letter topic, if an earlier run has restored that."""
+        topic = self._present.get(name)
         if topic is None or any(target.name == topic.name for target in self._found):
             return
         ancestors = {one.topic_id: one for one in topic.lineage.ancestors if one.ends is not None}
@@ -288,8 +309,12 @@ class QueueRestore:
         surviving = {topic.topic_id: name for name, topic in self._present.items()}
         for saved, topics, settings, has_other_topics in self._planned:
             state = await self._read(saved)
-            retried = [*restored_retries(state, self._found, {} if has_other_topics else surviving)]
-            retried += self._retried_before(state, settings)
+            # A default dead-letter topic has the letters of one topic, so its position goes with that topic's state.
+            own = _letter_topics(saved.name, None, (target.name for target in topics))
+            following = {topic_id: name for topic_id, name in surviving.items() if name in own or not has_other_topics}
+            retried = [*restored_retries(state, self._found, following)]
+            for name in sorted(own | {(settings or {}).get("dead_letter_topic") or ""}):
+                retried += self._retried_before(state, name)
             with _restoring(saved.name):
                 if settings is not None:
                     await self._create(saved.name, settings)
