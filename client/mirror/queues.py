@@ -1,10 +1,11 @@
 """The part of a mirror that copies job queues from a Penstock source: their settings and their progress (rule 80).
 
-A queue hands the records of its topics to workers, as jobs. Its progress in a partition has three parts:
+A queue hands the records of its topics to workers, as jobs. Its progress in a partition has four parts:
 
 - the cursor: all records from this offset on are still to do;
 - the open jobs: those below the cursor that are not finished;
-- the floor: no dead letter below this offset can be retried.
+- the floor: no dead letter below this offset can be retried;
+- the notes on the dead letters that were retried or dropped (see `letters`).
 
 A job must not count as finished at the target before its outputs, the records that its worker wrote, are copied. If the
 source were lost then, nobody would write them again. So each round of `QueueFollower` reads the progress at the source,
@@ -15,7 +16,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import pairwise
 from typing import NamedTuple
@@ -28,6 +29,7 @@ from penstock.client.errors import UnknownQueueError
 from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import GROUPS_AT_ONCE, may_pass
+from penstock.client.mirror.letters import common_notes, position_note, shared_positions, with_letters_below
 from penstock.client.mirror.partition import NEVER_MS
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.source import MirrorSource
@@ -35,6 +37,7 @@ from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic, TopicSelection, promoted_from
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import PROMOTED_FROM
 from penstock.protocol.priority_settings import has_priorities, without_priorities
@@ -74,7 +77,7 @@ async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Na
 
     async def read_progress(name: str) -> None:
         with contextlib.suppress(UnknownQueueError):  # it was deleted after the listing
-            if progress := _progress_in(await admin.read_queue_state(name), origins):
+            if progress := _progress_in(summaries[name], await admin.read_queue_state(name), origins):
                 queues[name] = progress
 
     with contextlib.suppress(UnknownCallError):  # the cluster's version has no queues
@@ -85,9 +88,15 @@ async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Na
     return ClusterQueues(summaries, queues)
 
 
-def _progress_in(pages: Iterable[pb.QueueStatePage], origins: Names) -> Progress:
+def _letter_topic(queue: QueueSummary, topic: str) -> str:
+    return dead_letter_topic_of(queue.name, queue.settings.dead_letter_topic, topic)
+
+
+def _progress_in(queue: QueueSummary, pages: Sequence[pb.QueueStatePage], origins: Names) -> Progress:
     """Join the pages of a queue's state, leaving out the topics that are not in `origins`."""
-    progress = Progress()
+    progress, retried = Progress(), dict[str, list[pb.RetiredLetters]]()
+    for one in (one for page in pages for one in page.retried):
+        retried.setdefault(one.topic, []).append(position_note(one.partition, one.offset))
     for page in pages:
         for state in page.partitions:
             if state.topic not in origins:
@@ -96,6 +105,7 @@ def _progress_in(pages: Iterable[pb.QueueStatePage], origins: Names) -> Progress
             if partition in progress:  # its open jobs go on from the page before
                 progress[partition].jobs.extend(state.jobs)
             else:
+                state.retired.extend(retried.get(_letter_topic(queue, state.topic), ()))
                 progress[partition] = state
     return progress
 
@@ -104,7 +114,7 @@ def _progress_in(pages: Iterable[pb.QueueStatePage], origins: Names) -> Progress
 
 
 def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
-    """Return for each queue the offset of its first unfinished job in each partition."""
+    """Return for each queue the first offset in each partition whose record it needs."""
     return {
         name: {partition: _first_job(state) for partition, state in progress.items()}
         for name, progress in queues.items()
@@ -112,7 +122,8 @@ def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
 
 
 def _first_job(state: pb.QueuePartitionState) -> int:
-    return state.jobs[0].offset if state.jobs else max(0, state.cursor)  # the cursor LOG_START is negative
+    by_record = (job.offset for job in state.jobs if not job.HasField("letter"))
+    return next(by_record, max(0, state.cursor))  # the cursor LOG_START is negative
 
 
 def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
@@ -129,8 +140,13 @@ def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, i
         state.floor = min(newer.floor, older.floor, max(0, state.cursor))
         open_jobs = {job.offset: job for job in (*older.jobs, *newer.jobs)}  # of a job in both, the newer one counts
         state.jobs.extend(open_jobs[offset] for offset in sorted(open_jobs) if offset < state.cursor)
+        letters = {job.offset: job.letter for job in older.jobs if job.HasField("letter")}
         for job in state.jobs:
             job.ClearField("give_up_reason")  # its dead letter is not written yet, so here it is an ordinary open job
+            if job.offset in letters:  # a later letter of the job may not be here yet
+                job.letter.CopyFrom(letters[job.offset])
+        left_out = (job for job in (*newer.jobs, *older.jobs) if job.offset >= state.cursor)
+        state.retired.extend(common_notes(newer.retired, older.retired, left_out))
         common[partition] = state
     return common
 
@@ -162,7 +178,26 @@ def copy_pages(states: Iterable[pb.QueuePartitionState]) -> list[pb.QueueStatePa
             last = page.partitions[-1]
             last.cursor = rest.jobs[0].offset
             last.floor = min(last.floor, last.cursor)
+            # Nor may their letters be retired before.
+            rest.retired.extend(last.retired)
+            last.ClearField("retired")
     return pages
+
+
+def add_positions(
+    pages: Sequence[pb.QueueStatePage], topic: str, states: Sequence[pb.QueuePartitionState], reached: Mapping[int, int]
+) -> None:
+    """Let pages set the retry positions in a dead-letter topic, which spares the notes that stand for them.
+
+    `states` are all partitions that have their letters there. Until the last page, no position rises above `reached`,
+    or passes the letter of a job that a later page has.
+    """
+    later = (job for page in pages[1:] for state in page.partitions if state.continued for job in state.jobs)
+    early, final = shared_positions(states, later), shared_positions(states)
+    for index in sorted({*final, *reached}):
+        if len(pages) > 1:
+            pages[0].retried.add(topic=topic, partition=index, offset=min(early.get(index, 0), reached.get(index, 0)))
+        pages[-1].retried.add(topic=topic, partition=index, offset=final.get(index, 0))
 
 
 def _only(queues: Queues, keeps: Callable[[pb.QueuePartitionState], bool]) -> Queues:
@@ -209,8 +244,20 @@ class _TopicCopies:
     """The names here of those that are no longer mirrored."""
     ends: Mapping[TopicPartition, int]
     """The high watermarks here, of the partitions whose logs at the source are known to continue their copies."""
-    present: frozenset[str]
-    """The names of all topics here."""
+    present: Mapping[str, TargetTopic]
+    """All topics here."""
+
+    def with_letters_here(self, queue: QueueSummary | None, progress: Progress) -> Progress:
+        """Return a source queue's progress without what it says of dead letters that the copies cannot have."""
+        result = dict(progress)
+        for partition, state in progress.items():
+            name = "" if queue is None else self.names.get(_letter_topic(queue, partition.topic), "")
+            letters = self.present.get(name)
+            if letters is None or not letters.mirror:
+                # A promoted topic has the source's letters only up to where the two have parted.
+                ancestors = () if letters is None else letters.lineage.ancestors
+                result[partition] = with_letters_below(state, (ancestors[-1].ends if ancestors else None) or ())
+        return result
 
     def settings_here(self, settings: QueueSettings) -> QueueSettings:
         """Return a queue's settings with the topics' names here. A topic that is no copy gets no priority."""
@@ -242,6 +289,26 @@ class _QueueCopy:
         wanted = held_back(self.source_progress, self.safe_progress, ends)
         return {} if wanted == self.copied_progress else wanted
 
+    def pages_to_write(self, copies: _TopicCopies) -> list[pb.QueueStatePage]:
+        """Return `progress_to_write` under the topics' names here. Topics that are not here yet are left out."""
+        progress = self.progress_to_write(copies.ends)
+        for partition, state in progress.items():
+            state.topic = copies.names[partition.topic]
+        pages = copy_pages(state for state in progress.values() if state.topic)
+        if self.there is None or not pages:
+            return pages
+        origins: dict[str, set[str]] = {}
+        for topic in {*self.there.topics, *(partition.topic for partition in progress)}:
+            origins.setdefault(_letter_topic(self.there, topic), set()).add(topic)
+        for letters, topics in sorted(origins.items()):
+            states = [state for partition, state in progress.items() if partition.topic in topics and state.topic]
+            if states and copies.names.get(letters):
+                if topics - {partition.topic for partition, state in progress.items() if state.topic}:
+                    states.append(pb.QueuePartitionState())  # the jobs of those topics are not copied with this
+                copied = [state for partition, state in self.copied_progress.items() if partition.topic in topics]
+                add_positions(pages, copies.names[letters], states, shared_positions(copied))
+        return pages
+
     def dropped_topics(self, copies: _TopicCopies) -> set[str]:
         """Return the names here of the topics in which the queue has copied progress, but none at the source."""
         copied = {copies.followed[partition.topic] for partition in self.copied_progress if partition in copies.ends}
@@ -265,7 +332,7 @@ def _topic_copies(followed: Names, present: Mapping[str, TargetTopic], barrier: 
         names=names,
         promoted=frozenset(name for name in names.values() if name in present and not present[name].mirror),
         ends={partition: copy.end for partition, copy in barrier.copies.items() if copy.bounds},
-        present=frozenset(present),
+        present=present,
     )
 
 
@@ -393,9 +460,9 @@ class QueueFollower:
                 name,
                 there=there.summaries.get(name),
                 here=here.summaries.get(name),
-                source_progress=newest.get(name, {}),
-                copied_progress=copied.get(name, {}),
-                safe_progress=safe,
+                source_progress=copies.with_letters_here(there.summaries.get(name), newest.get(name, {})),
+                copied_progress=copies.with_letters_here(there.summaries.get(name), copied.get(name, {})),
+                safe_progress=copies.with_letters_here(there.summaries.get(name), safe),
             )
             with self._noting(f"queue {name!r} is left out"):
                 await self._follow_queue(source, queue, copies)
@@ -428,11 +495,9 @@ class QueueFollower:
             if foreign := queue.foreign_topics(copies):
                 raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {min(foreign)} here")
             is_live = queue.here is not None and not copies.promoted.isdisjoint(queue.here.topics)
-            progress = queue.progress_to_write(copies.ends)
+            pages = queue.pages_to_write(copies)
             settings = await self._supported(queue, copies.settings_here(queue.there.settings))
-            await self._copy(
-                replace(queue.there, settings=settings), queue.here, progress, copies.names, is_live=is_live
-            )
+            await self._copy(replace(queue.there, settings=settings), queue.here, pages, is_live=is_live)
 
     async def _supported(self, queue: _QueueCopy, settings: QueueSettings) -> QueueSettings:
         """Return the settings without the priorities if the target is too old for them, and warn of that."""
@@ -448,7 +513,7 @@ class QueueFollower:
         return QueueSettings(**without_priorities(values))
 
     async def _copy(
-        self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names, *, is_live: bool
+        self, queue: QueueSummary, here: QueueSummary | None, pages: Sequence[pb.QueueStatePage], *, is_live: bool
     ) -> None:
         """Copy a queue's progress, then its settings. `is_live`: it reads a promoted topic too, and keeps its settings.
 
@@ -463,13 +528,15 @@ class QueueFollower:
             raise here.error
         elif here.settings.ordered != settings.ordered:
             raise PenstockError(Reason.QUEUE_EXISTS, "it is ordered on one side only: delete it here")
-        await self._write_progress(queue.name, progress, names, is_dry_run=is_dry_run)
+        await self._write_progress(queue.name, pages, is_dry_run=is_dry_run)
         if here is None or (here.settings != settings and not is_live):
             changes = asdict(settings)
             del changes["ordered"]  # it cannot be altered
             changes["dead_letter_topic"] = settings.dead_letter_topic or ""  # None would leave it as it is
             changes["priorities"] = dict.fromkeys(here.settings.priorities if here else (), 0) | changes["priorities"]
             await self._target.alter_queue_copy(queue.name, validate_only=is_dry_run, **changes)
+            if here is not None and here.settings.dead_letter_topic != settings.dead_letter_topic:
+                await self._write_progress(queue.name, pages, is_dry_run=is_dry_run)  # it is about the new one
 
     async def _create(self, name: str, settings: QueueSettings, *, is_dry_run: bool) -> None:
         """Create a queue that starts at the log start, so that it skips no job if its progress never arrives."""
@@ -479,11 +546,8 @@ class QueueFollower:
         from_start = replace(settings, start="earliest", start_duration_ms=None)
         await self._target.create_queue_copy(name, validate_only=is_dry_run, **asdict(from_start))
 
-    async def _write_progress(self, name: str, progress: Progress, names: Names, *, is_dry_run: bool) -> None:
-        """Write a queue's progress under the topics' names here. Topics that are not here yet are left out."""
-        for partition, state in progress.items():
-            state.topic = names[partition.topic]
-        for page in copy_pages(state for state in progress.values() if state.topic):
+    async def _write_progress(self, name: str, pages: Sequence[pb.QueueStatePage], *, is_dry_run: bool) -> None:
+        for page in pages:
             request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=is_dry_run)
             await self._target.copy_queue_state(request)
 

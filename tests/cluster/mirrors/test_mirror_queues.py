@@ -6,9 +6,10 @@ from dataclasses import replace
 import grpc
 import pytest
 
-from penstock.client import PenstockError, Producer
+from penstock.client import PenstockError, Producer, RetriedJobs
 from penstock.client.mirror.errors import PromotionRefusedError
 from penstock.client.mirror.queues import OLD_TARGET
+from penstock.client.mirror.target import MirrorTarget
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.reasons import Reason
 from penstock.v1.mirror_service_pb2 import MIRROR_STATUS_FOLLOWING
@@ -209,3 +210,75 @@ async def test_a_promotion_names_a_queue_that_has_workers_at_the_source(sites, q
         await sites.reaches(2)
     await queues[0].take_exactly(1, lease=HOUR)
     assert f"queue '{sites.name}' has had workers at the source" in "".join((await sites.promote()).notes)
+
+
+async def with_all_kinds_of_letters(sites, there):
+    """Job 0 is retried and done, 1 is retried and waits, 2 is dropped, 3 and 4 are dead. Their records are deleted."""
+    await sites.write(5)
+    await there.settle(await there.take_exactly(5, lease=HOUR), GIVE_UP)
+    await there.until(dead=5, dying=0)
+    await sites.admin.retry_jobs(sites.name, max_jobs=1)
+    await there.settle(await there.take_exactly(1))
+    await sites.admin.retry_jobs(sites.name, max_jobs=1)
+    await sites.admin.change_jobs(sites.name, "drop", [(sites.name, 0, 2)])
+
+
+async def has_letters_of_the_source(admin, queue):
+    await queue.until(waiting=1, dead=2)
+    assert await admin.retry_jobs(queue.name) == RetriedJobs(retried=2, skipped=1, more=False)
+    jobs = await queue.take_exactly(3, lease=HOUR)
+    assert sorted((job.offset, job.value) for job in jobs) == [(1, b"v1"), (3, b"v3"), (4, b"v4")]
+    assert not await queue.take()
+    return jobs
+
+
+async def test_a_switch_takes_a_new_letter_topic_along(sites, queues):
+    there, here = queues
+    here.topic = f"{sites.name}-here"
+    async with sites.mirror(renames={sites.name: here.topic}):
+        pass
+    await with_all_kinds_of_letters(sites, there)
+    promoted = await replace(sites, name=here.topic).promote()
+    assert sorted(promoted.ends) == [here.topic, f"{sites.name}.__dead__.{here.topic}"]
+    await here.settle(await has_letters_of_the_source(sites.target, here), GIVE_UP)
+    await here.until(dead=3, dying=0)
+
+
+async def test_letters_outlast_a_lost_site_and_the_way_back(sites, queues):
+    there, here = queues
+    letters = f"{sites.name}.__dead__.{sites.name}"
+    async with sites.mirror():
+        await with_all_kinds_of_letters(sites, there)
+        await sites.reaches(5)
+        await sites.trim(5)
+        await has_progress(here, 5, 1)
+        await here.until(dead=2)
+    assert sorted((await sites.force(validate_only=False)).promoted) == [sites.name, letters]
+
+    await sites.admin.delete_queue(sites.name, force=True)
+    await sites.admin.delete_topic(sites.name)
+    async with MirrorTarget(sites.there) as first_site:
+        back = replace(sites, admin=sites.target, target=first_site)
+        async with back.mirror():
+            await has_progress(there, 5, 1)
+        await back.promote()
+    await has_letters_of_the_source(sites.admin, there)
+    await has_letters_of_the_source(sites.target, here)
+
+
+async def test_rule_80_a_retry_is_copied_only_with_the_outputs_of_its_jobs(sites, queues):
+    there, here = queues
+    await sites.write(1)
+    await there.settle(await there.take_exactly(1), GIVE_UP)
+    await there.until(dead=1, dying=0)
+    async with Producer(sites.there, transactional_id=sites.name) as producer:
+        async with sites.mirror():
+            await has_progress(here, 1)
+        async with producer.transaction() as transaction:
+            await (await transaction.send(sites.name, b"output"))
+            await sites.admin.retry_jobs(sites.name)
+            await there.settle(await there.take_exactly(1))
+            async with sites.mirror():
+                await has_settings(sites, await sites.admin.alter_queue(sites.name, max_deliveries=7))
+    await sites.force(validate_only=False)
+    assert (await sites.target.retry_jobs(sites.name)).retried == 1

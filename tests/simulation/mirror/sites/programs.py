@@ -183,7 +183,7 @@ class Transformer(CopyingClient):
 
 
 class Worker(Program):
-    """Works off the queue. It puts some jobs back, so that later ones finish first."""
+    """Works off the queue. It puts some jobs back, so that later ones finish first, and gives some up."""
 
     async def work(self):
         while not self.stopping.is_set():
@@ -197,6 +197,19 @@ class Worker(Program):
     def _settle(self, consumer, job):
         if job.deliveries == 1 and self.rng.random() < 0.2:
             consumer.again(job, delay_ms=self.rng.randrange(1_500))
+        elif self.rng.random() < 0.1:
+            self.world.checks.count("jobs given up")
+            consumer.give_up(job)
         else:
             self.world.audit.jobs_done[job.value] += 1
             consumer.done(job)
+
+
+class Retrying(Program):
+    """Retries the queue's dead letters: so few before a switch that some are left, and then all."""
+
+    async def work(self):
+        async with self.client(Admin, timeout_ms=2_000) as admin:
+            while await self.pause(0.5):
+                with self.explained():
+                    await admin.retry_jobs(QUEUE, max_jobs=None if self.world.has_switched else 2)

@@ -121,6 +121,7 @@ class SitesWorld(World):
     def _start_readers(self):
         self._readers = [self._begin(programs.Transformer, host) for host in ("t1", "t2")]
         self._readers.append(self._begin(programs.Worker, "worker"))
+        self._readers.append(self._begin(programs.Retrying, "operator"))
 
     # ---- the plan
 
