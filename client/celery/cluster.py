@@ -1,7 +1,7 @@
 """One process's clients of a cluster, and the topics and queues that the transport creates there.
 
 Never changes a topic or a queue that exists, so an operator's settings stay, and never deletes one. Only
-`PriorityTopics` adds to a queue's settings.
+`PriorityTopics` adds to a queue's settings, and a worker ends the expiry that a dead-letter topic has from 0.21.
 """
 
 from collections.abc import Callable, Mapping
@@ -10,29 +10,33 @@ from typing import Any, NamedTuple
 
 from penstock.client import (
     OutcomeUnknownError,
+    PenstockError,
     QueueDescription,
     QueueExistsError,
+    TopicDescription,
     TopicExistsError,
     UnknownQueueError,
     UnknownTopicError,
     blocking,
 )
-from penstock.client.celery import timeouts
+from penstock.client.celery import apps, timeouts
+from penstock.client.celery.log import warn_once
 from penstock.client.celery.names import Names
 from penstock.client.celery.settings import Settings
+from penstock.protocol.printable import command_line
 
 PUBLISH_TIMEOUT_MS = 120_000
 """The default of the option `publish_timeout_ms`, which is the producer's own."""
 FINISHED_MS = 3_600_000
 """How long the record of a finished task is kept, counted from its sending."""
-DEAD_MS = 7 * 86_400_000
-"""How long a dead letter is kept. It keeps its task's record for as long, and all later ones of that topic."""
+FORMER_DEAD_MS = 7 * 86_400_000
+"""The retention with which versions up to 0.21 created dead-letter topics."""
 BROADCAST_MS = 600_000
 """How long events, commands and replies are kept. Their readers are there already, and need only survive an outage."""
 # Each limit is named, since a cluster's defaults for new topics could delete a task that still waits.
 _KEPT = {"cleanup_policy": "delete", "retention_ms": None, "retention_bytes": 0}
 TASKS = _KEPT | {"finished_retention_ms": FINISHED_MS}
-DEAD = _KEPT | {"retention_ms": DEAD_MS}
+DEAD = TASKS  # a letter is finished when its task has been retried and is done
 BROADCAST = _KEPT | {"retention_ms": BROADCAST_MS}
 BINDINGS = _KEPT | {"cleanup_policy": "compact"}
 
@@ -119,15 +123,29 @@ class Cluster:
         if name not in self._topics:
             self.make_topic(name, config)
 
-    def make_topic(self, name: str, config: Mapping[str, Any]) -> None:
-        """Create a topic if it is missing. It asks first, so a topic that exists needs no right to create it."""
+    def make_topic(self, name: str, config: Mapping[str, Any]) -> TopicDescription | None:
+        """Create a topic if it is missing, or else return it. A topic that exists needs no right to create it."""
         self._topics.discard(name)
+        found = None
         try:
-            self.admin.describe_topic(name)
+            found = self.admin.describe_topic(name)
         except UnknownTopicError:
             with suppress(TopicExistsError), timeouts.changing():
                 self.admin.create_topic(name, partitions=1, config=config)
         self._topics.add(name)
+        return found
+
+    def _keep_letters(self, topic: TopicDescription) -> None:
+        """End the expiry of dead letters if it is not the operator's. The topic then differs, so this happens once."""
+        if (topic.config.retention_ms, topic.config.finished_retention_ms) != (FORMER_DEAD_MS, None):
+            return
+        try:
+            with timeouts.changing():
+                self.admin.alter_topic(topic.name, {"retention_ms": None, "finished_retention_ms": FINISHED_MS})
+        except PenstockError as error:
+            options = f"--config retention_ms=none --config finished_retention_ms={FINISHED_MS}"
+            alter = command_line("penstock topic alter", topic.name, options=options)
+            warn_once(f"dead letters expire after 7 days. To keep them, run `{alter}`. This worker cannot: {error}")
 
     def forget_topic(self, name: str) -> None:
         """Note that a topic may have been deleted."""
@@ -142,7 +160,8 @@ class Cluster:
         topics, dead = self.topics_of(queue), self.names.dead(queue)
         for topic in topics:
             self.make_topic(topic, TASKS)
-        self.make_topic(dead, DEAD)
+        if (letters := self.make_topic(dead, DEAD)) is not None and apps.is_worker():
+            self._keep_letters(letters)
         name, deliveries = self.names.queue(queue), self.settings.max_deliveries
         with timeouts.changing():
             try:
