@@ -2,7 +2,7 @@
 
 A queue leases single records of topics, its jobs, to workers, much like a Kafka share group. A job is "open" while it
 is leased, put back, delayed or waiting for its key, and "settled" once it is done or given up. A job that is given up
-is written to the dead-letter topic, if there is one, as a "dead letter". See docs/queue-concepts.md.
+is written to a dead-letter topic as a "dead letter". See docs/queue-concepts.md.
 """
 
 import copy
@@ -16,6 +16,7 @@ from penstock.client.errors import UnknownPartitionError, error_of
 from penstock.client.places import Place, named
 from penstock.client.records import BeforeEnd, Timestamp, TopicPartition
 from penstock.protocol import limits
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.priority_settings import has_priorities, without_priorities
 from penstock.protocol.reasons import Reason
@@ -39,7 +40,7 @@ class QueueSettings:
     max_deliveries: int
     """A job is given up after this many deliveries."""
     dead_letter_topic: str | None
-    """Without one, jobs that are given up are only counted and logged."""
+    """None: the cluster creates `QUEUE.__dead__.TOPIC` for each topic that has a dead letter."""
     ordered: bool
     """A job waits until those before it in its partition with the same key are settled."""
     start: QueueStart | str
@@ -85,6 +86,8 @@ class QueueCounts:
     purged: int
     vanished: int
     """Jobs that retention, a trim or compaction deleted before they were settled."""
+    dead: int = 0
+    """Dead letters that were neither retried nor dropped, a few seconds ago. A node before 0.22 counts none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +154,14 @@ class QueueDescription:
     knows_workers: bool | None = None
     """False for 10 s after the coordinator has changed: workers without jobs may be missing. None before 0.21."""
 
+    @property
+    def dead_letter_topics(self) -> tuple[str, ...]:
+        """The topics that have the letters which `counts.dead` counts."""
+        queue, named = self.summary.name, self.summary.settings.dead_letter_topic
+        return tuple(
+            sorted({dead_letter_topic_of(queue, named, one.topic) for one in self.partitions if one.counts.dead})
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class JobLease:
@@ -204,7 +215,7 @@ class RetriedJobs:
 
     retried: int
     skipped: int
-    """Dead letters whose jobs were retried, dropped, reset or purged already, or are deleted from their topic."""
+    """Dead letters whose jobs were retried, dropped, reset or purged already."""
     more: bool
     """Dead letters are left for another call: because of `max_jobs`, or because the queue is full."""
 

@@ -69,10 +69,11 @@ def test_from_the_list_to_the_job_that_a_worker_holds(keeper, site):
     keeper.keyboard.type("gq")
     keeper.get_by_label("Search queues").fill("mails")  # its topic
     cells = keeper.get_by_role("table", name="Queues").get_by_role("cell")
-    expect(cells).to_have_text([MARKUP, "active", "2", "5", "1", "2", "1", "2", re.compile(r"\d+ \w+")])
+    expect(cells).to_have_text([MARKUP, "dead letters", "2", "5", "1", "2", "1", "2", re.compile(r"\d+ \w+")])
     keeper.get_by_role("link", name=MARKUP).click()
     expect(keeper.get_by_role("heading", level=1)).to_have_text(MARKUP)
     expect(keeper.get_by_text("1 put back, 1 delayed")).to_be_visible()
+    expect(tile(keeper, "Dead letters")).to_have_text("2")
     expect(keeper.get_by_role("row", name="lease 10 min")).to_be_visible()
     leases = keeper.get_by_role("table", name="Leases of").locator("tbody tr")
     expect(leases).to_contain_text(["ann", MARKUP])

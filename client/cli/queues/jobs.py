@@ -7,7 +7,7 @@ confirmation, and then use exactly those offsets.
 
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict
 from typing import Annotated, Literal
 
@@ -19,6 +19,7 @@ from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable,
 from penstock.client.cli.common.times import place_option
 from penstock.client.cli.groups.group import SHOWN_BEFORE, parse_topics
 from penstock.client.cli.groups.group_text import counted
+from penstock.client.cli.queues.lost_letters import retryable_letters
 from penstock.client.cli.queues.queue import RECORDS_MAY_GO, Name, ask_about_queues
 from penstock.client.cli.queues.queue_text import offset_document
 from penstock.client.cli.settings import Format, Settings, command
@@ -34,8 +35,8 @@ def retry(
 ) -> int:
     """Give the jobs that were given up to the workers again, each with all its deliveries.
 
-    The queue reads its dead letters from where the last retry ended, and opens their records again. Nothing is
-    published, and the letters stay. Exit code 1 if some are left although --max-jobs is not reached.
+    The queue reads its dead letters from where the last retry ended, and opens their jobs again, also those whose
+    records are deleted. Nothing is published. Exit code 1 if some are left although --max-jobs is not reached.
 
     \b
     Examples:
@@ -62,9 +63,7 @@ def _retry_lines(name: str, result: RetriedJobs, *, dry_run: bool, is_cut_short:
         return [f"queue {printable(name)} has no dead letters that were not retried yet"]
     lines = [f"{counted(result.retried, 'job')} of queue {printable(name)} {'could be ' * dry_run}retried"]
     if result.skipped:
-        lines.append(
-            f"{result.skipped:,} skipped: retried, dropped or reset already, purged, or deleted from their topic"
-        )
+        lines.append(f"{result.skipped:,} skipped: retried, dropped, reset or purged already")
     if is_cut_short:
         describe = command_line("penstock queue describe", name)
         lines.append(f"more are left: run it again. If the queue is full, `{describe}` says why")
@@ -115,10 +114,10 @@ def purge(
     name: Name,
     topic: Annotated[list[str] | None, typer.Option("--topic", metavar="TOPIC", help="Only in it. Repeatable.")] = None,
 ) -> int:
-    """Drop the jobs that wait now, also those that were put back or are delayed. Workers may go on.
+    """Drop the jobs that wait now, also those that were put back or are delayed, and the dead letters.
 
-    Jobs that are taken may still be settled, but do not come again. Earlier dead letters can no longer be retried. The
-    records stay, unless their topic has finished_retention_ms.
+    Workers may go on. Jobs that are taken may still be settled, but do not come again. The records stay, unless their
+    topic has finished_retention_ms.
 
     \b
     Examples:
@@ -128,14 +127,17 @@ def purge(
 
     async def once(admin: Admin) -> int:
         result = await admin.purge_queue(name, topics=topic or None, validate_only=True)
-        if result.purged and not settings.dry_run:
-            waiting = counted(result.purged, "waiting job")
-            confirm(settings, f"{RECORDS_MAY_GO} Drop {waiting} of queue {printable(name)}?")
+        letters = await retryable_letters(admin, name, topic or None)
+        if (result.purged or letters) and not settings.dry_run:
+            dropped = counted(result.purged, "waiting job") + (letters and f" and {letters}")
+            confirm(settings, f"{RECORDS_MAY_GO} Drop {dropped} of queue {printable(name)}?")
             result = await admin.purge_queue(name, below=result.below)
         below = [offset_document(one) for one in result.below]
         document = {"queue": name, "purged": result.purged, "below": below, "dry_run": settings.dry_run}
         text = f"{counted(result.purged, 'job')} of queue {printable(name)} {'could be ' * settings.dry_run}purged"
         text = text if result.purged else f"no job of queue {printable(name)} waits"
+        if letters:
+            say(f"a purge drops {letters} too")
         show(
             settings, document, OutputTable(("purged",), [(result.purged,)]) if settings.format is Format.TSV else text
         )
@@ -192,6 +194,7 @@ def reset(
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
         partitions = (await admin.describe_queue(name)).partitions
         old_starts = {(one.topic, one.partition): one.start_offset for one in partitions}
+        await _tell_of_letters(admin, name, {one.topic for one in offsets})
         if not settings.dry_run:
             _ask(settings, name, offsets, old_starts)
             wanted = {TopicPartition(one.topic, one.partition): one.offset for one in offsets}
@@ -201,12 +204,18 @@ def reset(
     return ask_about_queues(settings, once)
 
 
+async def _tell_of_letters(admin: Admin, name: str, topics: Collection[str]) -> None:
+    if letters := await retryable_letters(admin, name, topics):
+        say(f"queue {name!r} has {letters} there: those of records that become jobs again cannot be retried any more")
+
+
 async def _forget(settings: Settings, admin: Admin, name: str, topics: Sequence[str]) -> int:
     await admin.reset_queue(name, "forget", topics=topics, validate_only=True)
     present = (await admin.describe_queue(name)).summary.topics
     for topic in topics:
         if topic not in present:
             say(f"penstock: queue {name!r} takes no jobs from a topic {topic!r} now")
+    await _tell_of_letters(admin, name, topics)
     named = ", ".join(map(printable, topics))
     if not settings.dry_run:
         confirm(settings, f"{RECORDS_MAY_GO} Let queue {printable(name)} forget which jobs of {named} are done?")

@@ -18,9 +18,10 @@ from penstock.client import (
     UnknownQueueError,
 )
 from penstock.client.admin.queues import settings_fields
-from penstock.client.cli.common.arguments import confirm, confirm_if_typed, delete_each, each, finish, with_errors
+from penstock.client.cli.common.arguments import confirm, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.times import parse_duration
+from penstock.client.cli.queues.lost_letters import retryable_letters
 from penstock.client.cli.queues.priorities import (
     IncludePriorityTopics,
     LowerPriorityPercent,
@@ -35,6 +36,7 @@ from penstock.client.cli.queues.queue_text import (
     exact_duration,
     head_lines,
     leases_table,
+    letter_lines,
     partitions_table,
     priorities_table,
     priority_backlogs,
@@ -93,6 +95,7 @@ def ask_about_queues(settings: Settings, once: Callable[[Admin], Awaitable[int]]
 def list_(settings: Settings) -> int:
     """List the queues with their jobs: waiting, taken, put back, given up, and the age of the oldest.
 
+    NOTE has the number of dead letters that were neither retried nor dropped.
     Exit code 1 if the coordinator of a queue did not answer.
 
     \b
@@ -155,7 +158,7 @@ def _shown(settings: Settings, queues: Sequence[QueueDescription]) -> list[Outpu
         return [OutputTable(("queue", *PARTITION_COLUMNS), rows)]
     parts: list[OutputTable | str] = []
     for one in queues:
-        parts += [*([""] if parts else []), *head_lines(one.summary)]
+        parts += [*([""] if parts else []), *head_lines(one.summary), *letter_lines(one)]
         parts += [priorities_table(backlogs)] if (backlogs := priority_backlogs(one)) else []
         parts += [workers_table(one.workers)] if one.workers else []
         parts += [partitions_table(one.partitions, exact=False)] if one.partitions else []
@@ -205,7 +208,7 @@ MaxDeliveries = Annotated[
 ]
 DeadLetterTopic = Annotated[
     str | None,
-    typer.Option(metavar="TOPIC", help="Gets the jobs that are given up, with your rights. It must exist."),
+    typer.Option(metavar="TOPIC", help="A topic that exists, to get the dead letters with your rights."),
 ]
 Start = Annotated[
     str | None,
@@ -270,11 +273,11 @@ def create(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Create a queue. Otherwise its first worker does.
 
-    Without a dead-letter topic, jobs that are given up are only counted and logged, and cannot be retried.
+    Jobs that are given up stay as dead letters, by default in the topic QUEUE.__dead__.TOPIC.
 
     \b
     Examples:
-      penstock queue create mailing --topic mails --dead-letter-topic mails-dead
+      penstock queue create mailing --topic mails --max-deliveries 10
       penstock queue create billing --topic orders --ordered --lease 5m --start latest
     """
     numbers = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
@@ -307,7 +310,7 @@ def alter(  # noqa: PLR0913  the options of the command
     max_deliveries: MaxDeliveries = None,
     dead_letter_topic: DeadLetterTopic = None,
     no_dead_letter_topic: Annotated[
-        bool, typer.Option("--no-dead-letter-topic", help="Only count and log the jobs that are given up.")
+        bool, typer.Option("--no-dead-letter-topic", help="Name none: the cluster creates the default ones.")
     ] = False,
     start: Start = None,
     max_open: MaxOpen = None,
@@ -336,10 +339,12 @@ def alter(  # noqa: PLR0913  the options of the command
     async def once(admin: Admin) -> int:
         listed = [] if new_topic is None else await admin.list_queues()  # this needs no coordinator
         old_topic = next((one.settings.dead_letter_topic for one in listed if one.name == name), "")
-        if old_topic and old_topic != new_topic:
-            say(f"penstock: `queue retry` will not find the dead letters in {printable(old_topic)}. {RECORDS_MAY_GO}")
+        is_changed = new_topic is not None and (old_topic or "") != new_topic
+        if is_changed and (letters := await retryable_letters(admin, name)):
+            where = printable(old_topic) if old_topic else "its default dead-letter topics"
+            say(f"penstock: `queue retry` will not find {letters} of this queue in {where}: retry them first")
             if not settings.dry_run:
-                confirm_if_typed(settings, "Change the dead-letter topic?")
+                confirm(settings, "Change the dead-letter topic?")
         included = await included_before(admin, name, changes)
         queue_settings = await admin.alter_queue(name, validate_only=settings.dry_run, **changes)
         await warn_of_stranded(admin, name, included, queue_settings)
@@ -358,7 +363,7 @@ def delete(
     ] = False,
     if_exists: Annotated[bool, typer.Option("--if-exists", help="Ignore queues that do not exist.")] = False,
 ) -> int:
-    """Delete queues with their record of finished jobs. Their topics stay.
+    """Delete queues with their record of finished jobs and their default dead-letter topics. Other topics stay.
 
     Stop the workers first: one that restarts creates the queue again, and may get all records again. A topic
     with finished_retention_ms deletes what its other queues have finished.
@@ -369,11 +374,16 @@ def delete(
     queue_names = list(dict.fromkeys(names or ()))
     if not queue_names:
         raise typer.BadParameter("name the queues to delete")
-    if not settings.dry_run:
-        named = ", ".join(map(printable, queue_names))
-        confirm(settings, f"{RECORDS_MAY_GO} Delete {named}, and forget which jobs are done?")
 
     async def once(admin: Admin) -> int:
+        async def tell(name: str) -> None:
+            if letters := await retryable_letters(admin, name):
+                say(f"queue {name!r} would lose {letters} that it can still retry")
+
+        await each(queue_names, tell, at_once=ASKED_AT_ONCE)
+        if not settings.dry_run:
+            named = ", ".join(map(printable, queue_names))
+            confirm(settings, f"{RECORDS_MAY_GO} Delete {named}, and forget which jobs are done?")
         _, errors = await delete_each(
             settings,
             queue_names,

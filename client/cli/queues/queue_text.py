@@ -101,12 +101,14 @@ def queues_table(queues: Sequence[QueueSummary], *, exact: bool) -> OutputTable:
 
 
 def _note(queue: QueueSummary) -> str | None:
+    dead = 0 if queue.counts is None else queue.counts.dead
     problems = (
         (queue.error, "no answer"),
         (queue.write_error, "cannot write"),
         (queue.full, "full"),
         (queue.dead_letter_error, "dead letters stuck"),
         (queue.warnings, "warning"),
+        (dead, counted(dead, "dead letter")),
     )
     return ", ".join(text for problem, text in problems if problem) or None
 
@@ -185,7 +187,7 @@ def settings_line(settings: QueueSettings) -> str:
     facts = [
         f"lease {exact_duration(settings.lease_ms)}",
         f"max deliveries {settings.max_deliveries:,}",
-        "no dead-letter topic" if dead_topic is None else f"dead letters to {printable(dead_topic)}",
+        *([] if dead_topic is None else [f"dead letters to {printable(dead_topic)}"]),
         "ordered by key" if settings.ordered else "not ordered",
         f"start {settings.start if ago_ms is None else '-' + exact_duration(ago_ms)}",
         f"max open {settings.max_open:,}",
@@ -209,6 +211,19 @@ def head_lines(queue: QueueSummary) -> list[str]:
         totals += [f"{counts.vanished:,} deleted from their topic before they were settled"] if counts.vanished else []
         lines.append(f"  so far: {', '.join(totals)}")
     return [*lines, *(f"  {line}" for line in problem_lines(queue))]
+
+
+def letter_lines(queue: QueueDescription) -> list[str]:
+    """Say how many dead letters wait for an operator, and where they are."""
+    summary, topics = queue.summary, queue.dead_letter_topics
+    if summary.counts is None or not summary.counts.dead:
+        return []
+    where = f" in {', '.join(map(printable, topics))}" if topics else ""
+    lines = [f"  {counted(summary.counts.dead, 'dead letter')}{where}"]
+    if topics:
+        read = command_line("penstock consume", topics[0], options="--from-beginning --exit-at-end --format json")
+        lines.append(f"    to see why: {read}")
+    return [*lines, f"    to run their jobs again: {command_line('penstock queue retry', summary.name)}"]
 
 
 def problem_lines(queue: QueueSummary) -> list[str]:
@@ -247,7 +262,9 @@ def _why_full(queue: QueueSummary, counts: QueueCounts) -> list[str]:
 
 
 def _dead_letter_advice(queue: QueueSummary, error: PenstockError) -> list[str]:
-    topic = queue.settings.dead_letter_topic or ""
+    topic = queue.settings.dead_letter_topic
+    if topic is None:
+        return ["they are kept, and tried again: see `penstock cluster health`"]
     if error.reason is Reason.UNKNOWN_TOPIC:
         return [f"to create the topic: {command_line('penstock topic create', topic)}"]
     if error.reason is not Reason.ACCESS_DENIED:
@@ -296,6 +313,7 @@ def queue_document(queue: QueueDescription) -> dict[str, Any]:
     return {
         **summary_document(queue.summary),
         **({"priorities": backlogs} if backlogs else {}),
+        "dead_letter_topics": list(queue.dead_letter_topics),
         "workers": [asdict(one) for one in queue.workers],
         "partitions": [_partition_document(one) for one in queue.partitions],
     }

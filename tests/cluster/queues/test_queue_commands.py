@@ -81,7 +81,7 @@ def test_a_queue_from_creation_to_deletion(shell, admin, jobs):
         QueueSettings(90_000, 2, None, ordered=True, start="latest", start_duration_ms=None, max_open=100_000),
         (jobs.topic,),
     )
-    assert "no dead-letter topic" in shell.refusal("queue", "retry", jobs.queue)
+    assert shell("queue", "retry", jobs.queue)["retried"] == 0
     assert shell("cluster", "status")["queues"] == len(admin.list_queues())
     jobs.send(1)
     jobs.take(1)
@@ -461,13 +461,13 @@ def test_what_admin_refuses(admin, jobs):
 def test_finished_records_go_on_request_and_describe_says_what_keeps_the_rest(admin, jobs, shell):
     jobs.create(admin, 5)
     taken = sorted(jobs.take(5), key=lambda job: job.offset)
-    jobs.settle(taken[:3])
-    jobs.settle(taken[3:4], GIVE_UP)
+    jobs.settle(taken[:2])
+    jobs.settle(taken[2:3], GIVE_UP)
     jobs.settle(taken[4:])
     setting = "--config", "finished_retention_ms=0"
     assert "no effect" in shell.refusal("topic", "alter", jobs.topic, *setting, "--config", "cleanup_policy=compact")
     assert "what its queues have finished" in shell.run("topic", "alter", jobs.topic, *setting).err
-    why = f"partition 0 is kept from offset 3: queue {jobs.queue!r} has given up the job there"
+    why = f"partition 0 is kept from offset 3: queue {jobs.queue!r} has not finished the job there"
     wait_until(lambda: shell.run("topic", "describe", jobs.topic).out, lambda text: why in text)
     wait_until(lambda: admin.list_logs(topics=[jobs.topic])[0].logs[0].log_start_offset == 3)
     assert admin.retry_jobs(jobs.queue).retried == 1
@@ -479,8 +479,12 @@ def test_commands_that_can_let_records_go_say_so(admin, jobs, shell):
     for verb, *options in (("purge",), ("reset", "--to", "latest"), forget, ("delete",)):
         assert "finished_retention_ms deletes" in shell.refusal("queue", verb, jobs.queue, *options, code=2)
     alter = "queue", "alter", jobs.queue
+    jobs.settle(jobs.take(1), GIVE_UP)
+    jobs.until(dead=1)
     assert "letters" not in shell.run(*alter, "--dead-letter-topic", jobs.dead).err
     admin.create_topic(other := f"{jobs.dead}-2", 1)
-    assert f"dead letters in {jobs.dead}. A topic with finished" in shell.run(*alter, "--dead-letter-topic", other).err
-    assert f"dead letters in {other}." in shell.run(*alter, "--no-dead-letter-topic").err
+    lost = f"1 dead letter of this queue in {jobs.dead}"
+    assert lost in shell.run(*alter, "--no-dead-letter-topic", code=2).err
+    assert lost in shell.run(*alter, "--dead-letter-topic", other, "--yes").err
+    assert "letters" not in shell.run(*alter, "--no-dead-letter-topic").err
     assert "letters" not in shell.run(*alter, "--dead-letter-topic", other).err

@@ -74,10 +74,10 @@ async def test_only_its_coordinator_exports_a_queue_until_it_is_deleted(cluster)
         await queue.settle(jobs[:4])
         await queue.settle(jobs[4:7], GIVE_UP)
         await queue.settle(jobs[7:9], AGAIN, delay=seconds(600))
-        await queue.until(given_up=3, dying=0, waiting=12)
+        await queue.until(given_up=3, dying=0, waiting=12, dead=3)
         node_id = await queue.coordinator()
         look = partial(exported, cluster, node_id, queue=queue.name)
-        found = await until(look)
+        found = await until(look, lambda metrics: metrics.get("queue_dead_letters") == 3)
         assert 0 < found.pop("queue_oldest_job_seconds") < 600
         assert found.pop("queue_workers") >= 1
         assert found == {
@@ -85,6 +85,7 @@ async def test_only_its_coordinator_exports_a_queue_until_it_is_deleted(cluster)
             "queue_put_back_jobs": 2,
             "queue_delayed_jobs": 2,
             "queue_leased_jobs": 1,
+            "queue_dead_letters": 3,
             "queue_unwritten_dead_letters": 0,
             "queue_open_jobs": 3,
             "queue_max_open_jobs": 40,

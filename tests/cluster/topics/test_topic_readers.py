@@ -75,7 +75,8 @@ def test_new_settings_name_those_whose_records_they_delete(shell, jobs):
 def test_dead_letters_need_both_topics(shell, jobs):
     jobs.settle(jobs.take(2), GIVE_UP)
     jobs.until(given_up=2, dying=0)
-    assert (jobs.queue, "retries", None) in losses(shell, "trim", jobs.topic, "--before", 6, "--dry-run")
+    assert losses(shell, "trim", jobs.topic, "--before", 6, "--dry-run") == [("slow", "unread_records", 4)]
+    assert (jobs.queue, "retries", 2) in losses(shell, "delete", jobs.topic, "--dry-run")
     assert jobs.queue in shell.refusal("topic", "alter", jobs.dead, "--config", "cleanup_policy=compact", "--dry-run")
     delete = ("delete", jobs.dead, "--yes", "--if-exists")
     assert losses(shell, *delete) == [(jobs.queue, "dead_letter_topic", None), (jobs.queue, "dead_letters", 2)]

@@ -9,7 +9,7 @@ import { address } from "../lib/route.js";
 import { Table } from "../lib/table.js";
 import { badge, guarded, heading, refreshed, repeat, tile } from "../lib/view.js";
 import { purgeQueue, removeQueue, retryJobs } from "./queue_changes.js";
-import { COUNT_COLUMNS, oldestOf } from "./queues.js";
+import { COUNT_COLUMNS, defaultLettersPrefix, oldestOf } from "./queues.js";
 import { rightsTo } from "./topic.js";
 
 const EVERY_MS = 3_000;
@@ -97,13 +97,17 @@ export async function showQueue(main, state) {
 /** `changed` is called after a change. */
 function actions({ queue, settings }, rights, changed) {
   const button = (text, onclick) => h("button", { type: "button", onclick }, text);
-  const letters = settings.dead_letter_topic;
   return [
-    letters ? h("a", { href: address(["topics", letters]) }, "Dead letters") : null,
+    h("a", { href: lettersAddress(queue, settings) }, "Dead letters"),
     rights.has("DELETE")
-      ? [letters ? button("Retry", () => retryJobs(queue, changed)) : null, button("Purge", () => purgeQueue(queue, changed)), button("Delete", () => removeQueue(queue))]
+      ? [button("Retry", () => retryJobs(queue, changed)), button("Purge", () => purgeQueue(queue, changed)), button("Delete", () => removeQueue(queue))]
       : null,
   ];
+}
+
+/** The page of a queue's dead-letter topic, or the list of its default ones. */
+function lettersAddress(queue, { dead_letter_topic: named }) {
+  return named ? address(["topics", named]) : address(["topics"], { q: defaultLettersPrefix(queue) });
 }
 
 /** Return a row for each priority, the highest first, with the sums of its partitions. A queue without any has none. */
@@ -162,9 +166,9 @@ function whyFull({ counts, settings }) {
 }
 
 function drawTiles(element, { summary, workers }) {
-  const { counts, settings } = summary;
+  const { counts } = summary;
   const speed = observe(`done ${summary.queue}`, Number(counts.done));
-  const letters = Number(counts.dying) ? `${plural(Number(counts.dying), "dead letter")} not written yet` : settings.dead_letter_topic ? "as dead letters" : "without dead letters";
+  const letters = Number(counts.dying) ? `${plural(Number(counts.dying), "dead letter")} not written yet` : "as dead letters";
   fill(
     element,
     tile("Waiting", count(counts.waiting), `${count(counts.put_back)} put back, ${count(counts.delayed)} delayed`, plot(note(`waiting ${summary.queue}`, Number(counts.waiting)))),
@@ -172,6 +176,7 @@ function drawTiles(element, { summary, workers }) {
     tile("Taken", count(counts.leased), `${plural(Number(counts.expired), "lease")} ran out so far`),
     tile("Done", count(counts.done), speed === null ? "…" : rate(speed)),
     tile("Given up", count(counts.given_up), letters),
+    Number(counts.dead) ? tile("Dead letters", count(counts.dead), "neither retried nor dropped") : null,
     tile("Workers", count(summary.workers), `${count(workers.filter((one) => one.leased).length)} with jobs`),
     Number(counts.purged) ? tile("Purged", count(counts.purged), "dropped by an operator") : null,
     Number(counts.vanished) ? tile("Vanished", count(counts.vanished), "deleted from their topic, unsettled") : null,
@@ -191,7 +196,7 @@ function drawSettings(element, { settings, counts, coordinator }) {
   const rows = [
     ["lease", exactDuration(settings.lease), "For how long a worker holds a job, unless it asks for another time"],
     ["max_deliveries", count(settings.max_deliveries), "After so many, a job is given up"],
-    ["dead_letter_topic", settings.dead_letter_topic ? topicLink(settings.dead_letter_topic) : "none", "Where jobs go that are given up"],
+    ["dead_letter_topic", settings.dead_letter_topic ? topicLink(settings.dead_letter_topic) : "default", "Where jobs go that are given up. The default is QUEUE.__dead__.TOPIC"],
     ["ordered", settings.ordered ? "yes" : "no", "Whether a job waits for earlier ones with its key"],
     ["start", start, "Where the queue begins in a topic that is new to it"],
     ["max_open", count(settings.max_open), `The queue is full at this many open jobs. It now has ${count(counts.open)}`],

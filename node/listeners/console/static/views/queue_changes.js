@@ -12,13 +12,13 @@ const jobs = (number) => plural(Number(number), "job");
 export async function retryJobs(queue, done) {
   const found = await counted(() => call("RetryJobs", { queue, validate_only: true }));
   if (!found) return;
-  const skipped = Number(found.skipped) ? ` Skipped: ${jobs(found.skipped)}, retried, dropped or reset already, purged, or deleted from the topic.` : "";
+  const skipped = Number(found.skipped) ? ` Skipped: ${jobs(found.skipped)}, retried, dropped, reset or purged already.` : "";
   if (!Number(found.retried)) {
     notify(`${found.more ? "No job can be retried now: the queue is full or busy." : "There is no job to retry."}${skipped}`);
     return;
   }
   const most = h("input", { type: "number", min: 1, max: 2 ** 32 - 1, placeholder: "all" });
-  const text = `${found.more ? "At least " : ""}${jobs(found.retried)} can be given to workers again. The dead letters stay in their topic.${skipped}`;
+  const text = `${found.more ? "At least " : ""}${jobs(found.retried)} can be given to workers again.${skipped}`;
   ask(`Retry jobs of ${queue}?`, [h("p", {}, text), field("At most", most, "Try a few first, to see whether they succeed now.")], "Retry", async () => {
     const answer = await call("RetryJobs", { queue, max_jobs: Number(most.value) });
     notify(`${jobs(answer.retried)} retried.${answer.more ? " More dead letters are left." : ""}`);
@@ -32,15 +32,17 @@ export async function purgeQueue(queue, done) {
   const found = await counted(async () => {
     // The first answer counts all topics, but names only those that the user may see.
     const { below } = await call("PurgeQueue", { queue, validate_only: true });
-    return below.length ? call("PurgeQueue", { queue, below, validate_only: true }) : { purged: 0 };
+    if (!below.length) return { purged: 0, dead: 0 };
+    const [answer, { partitions }] = await Promise.all([call("PurgeQueue", { queue, below, validate_only: true }), call("DescribeQueue", { queue })]);
+    return { ...answer, dead: partitions.reduce((sum, row) => sum + Number(row.counts.dead), 0) };
   });
   if (!found) return;
-  if (!Number(found.purged)) {
+  if (!Number(found.purged) && !found.dead) {
     notify("No job is waiting.");
     return;
   }
   const input = h("input", { autocomplete: "off", spellcheck: "false", required: true });
-  const text = `This drops ${plural(Number(found.purged), "waiting job")}, and earlier dead letters can no longer be retried. Taken jobs may still be settled, but do not come again. The records stay, unless their topic has finished_retention_ms.`;
+  const text = `This drops ${plural(Number(found.purged), "waiting job")}, and ${found.dead ? plural(found.dead, "dead letter") : "earlier dead letters"} can no longer be retried. Taken jobs may still be settled, but do not come again. The records stay, unless their topic has finished_retention_ms.`;
   const purge = async () => {
     if (input.value !== queue) throw new Error(`This is not “${queue}”.`);
     notify(`${jobs((await call("PurgeQueue", { queue, below: found.below })).purged)} purged.`);
@@ -52,7 +54,7 @@ export async function purgeQueue(queue, done) {
 
 export function removeQueue(queue) {
   const force = check("Delete it even if it has workers, leases or unwritten dead letters");
-  const text = "The queue forgets which jobs are settled. Its topics stay, but a topic with finished_retention_ms no longer keeps records for it. A worker that calls again recreates it, with the default settings.";
+  const text = "The queue forgets which jobs are settled, and its dead letters cannot be retried any more. Its default dead-letter topics are deleted. Its other topics stay, but a topic with finished_retention_ms no longer keeps records for it. A worker that calls again recreates it, with the default settings.";
   const { form } = confirmDelete("queue", queue, text, async () => {
     await call("DeleteQueue", { queue, force: force.querySelector("input").checked });
     notify(`Queue ${queue} is deleted.`);

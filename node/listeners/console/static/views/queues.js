@@ -16,6 +16,7 @@ const STATES = [
   [(queue) => queue.write_error, "cannot write", "bad"],
   [(queue) => queue.dead_letter_error, "dead letters refused", "warn"],
   [(queue) => queue.full, "full", "warn"],
+  [(queue) => Number(queue.counts?.dead), "dead letters", "warn"],
   [(queue) => !queue.workers, "no workers", ""],
   [() => true, "active", "good"],
 ];
@@ -26,6 +27,9 @@ function stateOf(queue) {
   const [, text, kind] = STATES[rank(queue)];
   return badge(text, kind);
 }
+
+/** How the names of a queue's default dead-letter topics begin. They may have a long or unusual queue's name in another form. */
+export const defaultLettersPrefix = (queue) => `${/^[\w.-]{1,100}$/.test(queue) ? queue : ""}.__dead__.`;
 
 /** Return the age of the oldest job in words. */
 export const oldestOf = (counts) => (counts?.oldest_age ? duration(milliseconds(counts.oldest_age)) : "–");

@@ -5,7 +5,7 @@ import { fill, h } from "../lib/dom.js";
 import { Table } from "../lib/table.js";
 import { live, section } from "../lib/view.js";
 import { groupsTable } from "./groups.js";
-import { QUEUE_COLUMNS } from "./queues.js";
+import { QUEUE_COLUMNS, defaultLettersPrefix } from "./queues.js";
 
 const EVERY_MS = 5_000;
 const NAMED = 20;
@@ -36,8 +36,15 @@ async function queueLosses(topic, whole) {
   return [
     named(`${whole ? "Queues that would" : "If fewer records are kept, these queues may"} lose their unfinished jobs`, names((queue) => queue.topics.includes(topic))),
     named(whole ? "Queues that would lose their dead-letter topic" : "If fewer records are kept, these queues may lose dead letters", names((queue) => queue.settings?.dead_letter_topic === topic)),
+    named(`${whole ? "Queues that would" : "If fewer records are kept, these queues may"} lose their dead letters`, names((queue) => losesLetters(queue, topic, whole))),
     (!queues || queues.some((queue) => queue.error)) && "Not all queues are known.",
   ];
+}
+
+/** Whether the topic is a default dead-letter topic of the queue, or is deleted as a whole and has such letters. */
+function losesLetters({ queue, settings, topics, counts }, topic, whole) {
+  if (whole && topics.includes(topic) && Number(counts?.dead)) return true;
+  return !settings?.dead_letter_topic && topics.some((origin) => topic.endsWith(defaultLettersPrefix(queue) + origin));
 }
 
 function named(text, names) {

@@ -1,0 +1,28 @@
+"""Finds out whether a command would take dead letters from a queue that it could still retry."""
+
+from collections.abc import Collection
+from contextlib import suppress
+
+from penstock.client import Admin, PenstockError, UnknownQueueError
+from penstock.client.cli.groups.group_text import counted
+
+
+async def retryable_letters(admin: Admin, queue: str, topics: Collection[str] | None = None) -> str:
+    """Return words like "3 dead letters" for those from these topics, or from all. Empty if there are none."""
+    try:
+        description = await admin.describe_queue(queue)
+    except UnknownQueueError:
+        return ""
+    except PenstockError:
+        return "any dead letters"
+    total = 0 if description.summary.counts is None else description.summary.counts.dead
+    if total:
+        chosen = sum(one.counts.dead for one in description.partitions if topics is None or one.topic in topics)
+        count = total if topics is None else chosen
+        return counted(count, "dead letter") if count else ""
+    # A new coordinator may still be counting, and one before 0.22 never does.
+    with suppress(PenstockError):
+        found = await admin.retry_jobs(queue, max_jobs=1, validate_only=True)
+        if found.retried or found.more:
+            return "any dead letters"
+    return ""
