@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
+from penstock.client.admin.wildcards import wildcard_admits_all
 from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.source import MirrorSource
@@ -108,17 +109,20 @@ async def copy_acls(
 class _SourceAcls(NamedTuple):
     acls: list[Acl]
     unsupported_notes: list[str]
-    is_stricter: bool
-    """See `is_stricter`."""
+    opening: frozenset[str]
+    """See `opening_principals`."""
 
 
 async def _read(source: MirrorSource, target: Admin) -> _SourceAcls:
-    return _SourceAcls(*await source.acls(), await is_stricter(source, target))
+    return _SourceAcls(*await source.acls(), await opening_principals(source, target))
 
 
-async def is_stricter(source: MirrorSource, target: Admin) -> bool:
-    """Return whether the target admits callers without a login, and the source may not."""
-    return not (await target.identity()).require_login and await source.requires_login()
+async def opening_principals(source: MirrorSource, target: Admin) -> frozenset[str]:
+    """Return the principals whose ACLs admit callers without a login at the target, if the source may refuse those."""
+    if (await target.identity()).require_login or not await source.requires_login():
+        return frozenset()
+    has_older_node = any(map(wildcard_admits_all, await target.list_brokers()))
+    return frozenset({ANONYMOUS, ANYONE} if has_older_node else {ANONYMOUS})
 
 
 async def _copy(
@@ -126,8 +130,7 @@ async def _copy(
 ) -> AclCopy:
     existing, unsupported_notes = set(await target.list_acls()), found.unsupported_notes
     plan = plan_acls(found.acls, names, [topic.name for topic in await target.list_topics()], existing, later)
-    if found.is_stricter:
-        plan = closed_to_anonymous(plan, existing)
+    plan = closed_to_anonymous(plan, existing, found.opening)
     new = [acl for acl in plan.acls if acl not in existing]
     _check_room(existing, new)
     notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
@@ -158,7 +161,7 @@ class AclAdder:
         self._source = source
         self._target = target
         self._tell = tell
-        self._found = _SourceAcls([], [], is_stricter=False)
+        self._found = _SourceAcls([], [], frozenset())
         self._planned: set[Acl] = set()
         self._covered: set[str] = set()
         """The topics that have their ACLs, by their names at the source."""
@@ -202,8 +205,7 @@ class AclAdder:
             self._tell(f"new topics get the ACLs that were read before: {error}")
         existing = set(await self._target.list_acls())
         plan = plan_new_topics(self._found.acls, names, self._planned | existing)
-        if self._found.is_stricter:
-            plan = closed_to_anonymous(plan, existing)
+        plan = closed_to_anonymous(plan, existing, self._found.opening)
         new = [acl for acl in plan.acls if acl not in existing]
         _check_room(existing, new)
         await _add(self._target, new)
@@ -317,13 +319,13 @@ def spelled_out(acls: Iterable[Acl], topics: Collection[str]) -> Iterator[Acl]:
             yield acl
 
 
-def closed_to_anonymous(plan: AclPlan, here: Collection[Acl]) -> AclPlan:
-    """Return the plan for a target that admits callers without a login, where the source does not.
+def closed_to_anonymous(plan: AclPlan, here: Collection[Acl], principals: Collection[str]) -> AclPlan:
+    """Return the plan without what its ACLs for these `opening_principals` would allow callers without a login.
 
-    Each new ACL for `User:*` gets a denial for them. It is left out if that denial would end a right that they have in
-    the target, whose ACLs are `here`.
+    A new ACL for `ANONYMOUS` is left out. One for `User:*` gets a denial for them, or is left out if that denial would
+    end a right that they have in the target, whose ACLs are `here`.
     """
-    opening = [acl for acl in plan.acls if acl not in here and not acl.denies and acl.principal in {ANYONE, ANONYMOUS}]
+    opening = [acl for acl in plan.acls if acl not in here and not acl.denies and acl.principal in principals]
     in_use = [
         acl for acl in here if not acl.denies and acl.principal in {ANYONE, ANONYMOUS} and _denial(acl) not in here
     ]

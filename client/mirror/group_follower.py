@@ -32,7 +32,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_FINAL
 
 RENEW_MS = 600_000
-"""An offset that has not changed is copied again after this long, or it would expire here."""
+"""An offset that has not changed is copied again after this long, or `offsets_retention_ms` could delete it here."""
 TOLERATED_ROUNDS = 3
 """A temporary error is raised once this many calls of `follow` in a row have had one."""
 RUNS_TWICE = (

@@ -18,9 +18,9 @@ from penstock.client.mirror.acls import (
     closed_to_anonymous,
     denies_writing,
     held_back,
-    is_stricter,
     limits,
     listed,
+    opening_principals,
     plan_acls,
     spelled_out,
     without_closed,
@@ -70,13 +70,13 @@ class UserCopier:
         """The source's last whole answer. It has hashes, and is never logged."""
         self._source = source
         self._target = target
-        self._is_stricter = False
+        self._opening = frozenset[str]()
 
     async def read(self) -> bool:
         """Ask the source. Return whether its users or ACLs may have changed since the last time."""
         answer = await self._source.read_access(self.found.users)
         if not answer.unchanged:
-            self._is_stricter = await is_stricter(self._source, self._target)
+            self._opening = await opening_principals(self._source, self._target)
             self.found = answer
         return not answer.unchanged
 
@@ -85,8 +85,7 @@ class UserCopier:
         users, here = self.found.users, set(await self._target.list_acls())
         plan = plan_followed_acls(map(acl_of, self.found.acls), users.origin, present, here, scope)
         plan = without_stops(plan, present.values(), here, await self._target.identity(), scope.plans)
-        if self._is_stricter:
-            plan = closed_to_anonymous(plan, without_closed(here))
+        plan = closed_to_anonymous(plan, without_closed(here), self._opening)
         answer = await self._target.copy_access(users, plan.acls, validate_only=validate_only)
         if answer.outdated:
             users.version = 0  # the next read gets a whole answer

@@ -88,11 +88,6 @@ def acl_name(record: pb.AclRecord) -> str:
     return acl_text(_acl(record))
 
 
-def added_acls(commands: Iterable[pb.MetadataCommand]) -> list[Acl]:
-    """Return the ACLs that these commands add."""
-    return [_acl(record) for command in commands for record in command.alter_acls.add]
-
-
 def _acl(record: pb.AclRecord) -> Acl:
     return acl_of(access_service_pb2.Acl(**{one.name: value for one, value in record.ListFields()}))
 

@@ -182,13 +182,6 @@ def of_audit_log(node_id: int, failure: str) -> Iterator[HealthCondition]:
         yield condition("AUDIT_LOG_FAILING", node_id=node_id, failure=failure)
 
 
-def of_wildcards(node_id: int, opened: Sequence[str]) -> Iterator[HealthCondition]:
-    """Yield a condition if ACLs for `User:*` allow callers without a login something. `opened` says what."""
-    if opened:
-        what = opened[0] + f", and {len(opened) - 1} more" * (len(opened) > 1)
-        yield condition("ANONYMOUS_ACCESS", node_id=node_id, allowed=what)
-
-
 def of_web_tokens(node_id: int, *, may_make_tokens: bool) -> Iterator[HealthCondition]:
     """Yield a condition if each caller with a JSON Web Token may make one of the cluster's own tokens."""
     if may_make_tokens:
@@ -199,6 +192,11 @@ def of_metrics(node_id: int, left_out: Mapping[str, int]) -> Iterator[HealthCond
     """Yield a condition if things have no metrics. `left_out` has their numbers by kind, such as groups."""
     if things := " and ".join(f"{count} of its {kind}" for kind, count in left_out.items() if count):
         yield condition("METRICS_LEFT_OUT", node_id=node_id, things=things)
+
+
+def of_removed_groups(node_id: int, count: int, last: str, limit: str) -> Iterator[HealthCondition]:
+    """Yield the condition for groups that have made room with their offsets. `limit` names what was near."""
+    yield condition("GROUPS_REMOVED", node_id=node_id, count=count, last=repr(last), full=limit)
 
 
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:

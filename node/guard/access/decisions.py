@@ -4,16 +4,18 @@ Anything that no ACL allows is denied. A DENY wins over any ALLOW. The permissio
 resource implies the permission to describe it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
 
-from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER
+from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER, CallerIdentity
 from penstock.node.network.addresses import is_same_host
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.raft.metadata.access import ANY, ANYONE, AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 _ANONYMOUS = f"User:{ANONYMOUS_USER}"
 _ALL = int(v1.OPERATION_ALL)
+_ON_RECORDS = frozenset({v1.OPERATION_READ, v1.OPERATION_WRITE})
 _INCLUDED_IN: dict[int, frozenset[int]] = {
     v1.OPERATION_DESCRIBE: frozenset({v1.OPERATION_READ, v1.OPERATION_WRITE, v1.OPERATION_DELETE, v1.OPERATION_ALTER}),
     v1.OPERATION_DESCRIBE_CONFIGS: frozenset({v1.OPERATION_ALTER_CONFIGS}),
@@ -58,14 +60,18 @@ def acls_for(acls: Iterable[AclInfo], principals: frozenset[str], host: str) -> 
     return tuple(acl for acl in theirs if acl.host == ANY or is_same_host(acl.host, host))
 
 
-def acls_of(table: AccessControlImage, user: str, host: str) -> tuple[AclInfo, ...]:
-    """Return the ACLs that apply to a user at an address.
+def acls_of(table: AccessControlImage, caller: CallerIdentity) -> tuple[AclInfo, ...]:
+    """Return the ACLs that apply to a caller.
 
-    The user `proxy` stands for callers without a login. So their denials apply to it, unless it has ACLs of its own.
+    `User:*` denies to everybody, but allows only to those who have logged in. The user `proxy` stands for callers
+    without a login. So their ACLs apply to it, unless it has rights of its own.
     """
-    acls = acls_for(table.acls, principals_of(table, user), host)
-    if user == PROXY_USER and all(acl.denies or acl.principal == ANYONE for acl in acls):
-        acls += tuple(acl for acl in acls_for(table.acls, frozenset({_ANONYMOUS}), host) if acl.denies)
+    acls = acls_for(table.acls, principals_of(table, caller.user), caller.host)
+    if not caller.is_anonymous:
+        return acls
+    acls = tuple(acl for acl in acls if acl.denies or acl.principal != ANYONE)
+    if caller.user == PROXY_USER and all(acl.denies for acl in acls):
+        acls += acls_for(table.acls, frozenset({_ANONYMOUS}), caller.host)
     return acls
 
 
@@ -81,35 +87,26 @@ def users_concerned(old: AccessControlImage, new: AccessControlImage) -> Callabl
     return is_concerned
 
 
-def open_by_wildcard(acls: Iterable[AclInfo]) -> list[AclInfo]:
-    """Return the ACLs for `User:*` that allow callers without a login something which no other ACL decides."""
-    wildcards: list[AclInfo] = []
-    deciders: dict[tuple[int, str], list[AclInfo]] = {}
-    for acl in acls:
-        if acl.principal == ANYONE and not acl.denies:
-            wildcards.append(acl)
-        elif acl.principal in {ANYONE, _ANONYMOUS}:
-            deciders.setdefault((acl.resource_type, acl.resource_name), []).append(acl)
-
-    def is_decided(acl: AclInfo) -> bool:
-        names = {ANY, *(acl.resource_name[:end] for end in range(1, len(acl.resource_name) + 1))}
-        others = (other for name in names for other in deciders.get((acl.resource_type, name), ()))
-        return any(
-            other.operation in (acl.operation, _ALL) and other.host in {ANY, acl.host} and _covers(other, acl)
-            for other in others
-        )
-
-    return sorted(acl for acl in wildcards if not is_decided(acl))
-
-
-def allows(acls: Iterable[AclInfo], need: RequiredPermission) -> bool:
+def allows(acls: Collection[AclInfo], need: RequiredPermission) -> bool:
     """Return whether the ACLs that apply to the caller allow this."""
     deciding_acl = deciding(acls, need)
     return deciding_acl is not None and not deciding_acl.denies
 
 
-def deciding(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
-    """Return the deciding ACL: one that denies, or else the first that allows, or None if there is neither."""
+def deciding(acls: Collection[AclInfo], need: RequiredPermission) -> AclInfo | None:
+    """Return the deciding ACL: one that denies, or else the first that allows, or None if there is neither.
+
+    A queue's default dead-letter topic has records of its origin, and a retry makes jobs of them. So to read or write
+    it takes that right on the origin too.
+    """
+    acl = _deciding_by_name(acls, need)
+    is_content = need.resource_type == v1.RESOURCE_TYPE_TOPIC and need.operation in _ON_RECORDS
+    if acl is not None and not acl.denies and is_content and (origin := origin_topic(need.name)):
+        return deciding(acls, need._replace(name=origin))
+    return acl
+
+
+def _deciding_by_name(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
     granting = {need.operation, _ALL} | _INCLUDED_IN.get(need.operation, frozenset())
     allowing = None
     for acl in acls:

@@ -283,6 +283,9 @@ def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
     groups = lags.chosen(coordinated)
     members = [((one.group_id,), len(one.members)) for one in groups]
     yield gauge("penstock_group_members", "Members of a consumer group", ("group",), members)
+    text = "Whether a consumer group was used once, for less than a day, and has no members"
+    finished = [((one.group_id,), int(lags.is_finished(one))) for one in groups]
+    yield gauge("penstock_group_finished", text, ("group",), finished)
     topic_lags = lags.shown(groups)
     text = "Records of a topic that a consumer group has not read yet"
     records = [((group_id, lag.topic), lag.records) for group_id, lag in topic_lags]

@@ -129,7 +129,7 @@ class Acl(_message.Message):
     DENIES_FIELD_NUMBER: _builtins.int
     COPIED_FROM_FIELD_NUMBER: _builtins.int
     principal: _builtins.str
-    """as `User:alice`, `Role:writers`; `User:*`: everybody"""
+    """as `User:alice`, `Role:writers`; `User:*`: all who have logged in. Its denials hold for the others too"""
     host: _builtins.str
     """address of the client; empty or `*`: any"""
     operation: Global___Operation.ValueType

@@ -79,9 +79,10 @@ def test_promoted_topics_and_those_of_another_mirror_keep_their_acls():
 
 def test_the_denials_for_callers_without_a_login_stay_with_each_copy():
     plan = AclPlan([Acl("User:*", "read", "topic", "orders")], 0, [])
-    first = closed_to_anonymous(plan, set()).acls
+    opening = {"User:*", "User:ANONYMOUS"}
+    first = closed_to_anonymous(plan, set(), opening).acls
     assert len(first) == 2
-    assert closed_to_anonymous(plan, without_closed(first)).acls == first
+    assert closed_to_anonymous(plan, without_closed(first), opening).acls == first
 
 
 def test_no_new_denial_stops_a_promoted_topic():

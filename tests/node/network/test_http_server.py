@@ -13,11 +13,11 @@ from penstock.node.guard.access.guard import CallerCredentials
 from penstock.node.guard.access.identity import CallerIdentity, anonymous
 from penstock.node.listeners.console.authentication import ConsoleAuthenticator
 from penstock.node.listeners.console.listener import MAX_VALUES, ConsoleListener, ConsoleListenerState
-from penstock.node.listeners.console.origins import OriginPolicy
 from penstock.node.listeners.console.sessions import LoginSessions
 from penstock.node.listeners.metrics import exporter
 from penstock.node.network import budget, http_server
 from penstock.node.network.budget import NodeBudget
+from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.network.http_server import HttpLimits, HttpListener, HttpPage, HttpPageConnection
 from penstock.node.schemas.rest.listener import SchemaRegistryListener
 from penstock.node.settings.config import Endpoint

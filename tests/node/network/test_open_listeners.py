@@ -30,13 +30,21 @@ def test_each_listener_says_what_it_lacks() -> None:
     assert list(open_listeners(REACHABLE)) == [
         "listen.client has no TLS and no access control",
         "listen.peer has no TLS",
-        "listen.metrics has no TLS",
+        "listen.metrics has no TLS and no access control",
     ]
     console = replace(LOCAL, console_listen=Endpoint("10.0.0.1", 4))
     assert list(open_listeners(console)) == ["listen.console has no TLS and no access control"]
     secured = replace(REACHABLE, tls=TLS, peer_tls=PEER_TLS)
-    assert list(open_listeners(secured)) == ["listen.client has no access control"]
-    assert list(open_listeners(replace(secured, access=AccessSettings(mode="on")))) == []
+    assert list(open_listeners(secured)) == [
+        "listen.client has no access control",
+        "listen.metrics has no access control",
+    ]
+    guarded = replace(secured, access=AccessSettings(mode="on"))
+    assert list(open_listeners(guarded)) == []
+    assert list(open_listeners(replace(guarded, allow_insecure_listen=True))) == [
+        "listen.metrics has no access control"
+    ]
+    assert list(open_listeners(replace(secured, tls=ClientTlsSettings(FILE, FILE, FILE, "required")))) == []
 
 
 def test_a_listener_that_also_serves_without_tls_is_open() -> None:

@@ -174,7 +174,9 @@ def _of_node(config: NodeConfig, replication_factor: int) -> dict[str, bool | in
         "max.connections": limits.kafka_connections,
         "node.id": config.node_id,
         "num.partitions": config.topic_defaults.partitions or 1,
-        "offsets.retention.minutes": limits.offsets_retention_ms // 60_000,
+        "offsets.retention.minutes": limits.offsets_retention_ms // 60_000
+        if limits.offsets_retention_ms
+        else 2**31 - 1,
         "offsets.topic.num.partitions": limits.offsets_topic_partitions,
         "producer.id.expiration.ms": limits.producer_expiry_ms,
         "remote.log.storage.system.enable": bool(config.tier_location),

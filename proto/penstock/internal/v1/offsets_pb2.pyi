@@ -132,6 +132,8 @@ class CommitValue(_message.Message):
     SEQUENCE_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     FORMER_FIELD_NUMBER: _builtins.int
+    FIRST_COMMIT_MS_FIELD_NUMBER: _builtins.int
+    FIRST_MEMBER_ID_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """of the next record to read"""
     leader_epoch: _builtins.int
@@ -143,6 +145,10 @@ class CommitValue(_message.Message):
     sequence: _builtins.int
     """of the member's commits"""
     origin: Global___CommitOrigin.ValueType
+    first_commit_ms: _builtins.int
+    """When the partition was first committed; of a mirror's copy, when this offset was. 0: restored, or not known."""
+    first_member_id: _builtins.str
+    """who made that commit; absent: member_id"""
     @_builtins.property
     def former(self) -> _containers.RepeatedCompositeFieldContainer[Global___FormerCommit]:
         """the latest first; versions before 0.20 ignore it"""
@@ -160,13 +166,20 @@ class CommitValue(_message.Message):
         sequence: _builtins.int = ...,
         origin: Global___CommitOrigin.ValueType = ...,
         former: _abc.Iterable[Global___FormerCommit] | None = ...,
+        first_commit_ms: _builtins.int = ...,
+        first_member_id: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id", "_leader_epoch", b"_leader_epoch", "first_member_id", b"first_member_id", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "former", b"former", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id", "_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "first_commit_ms", b"first_commit_ms", "first_member_id", b"first_member_id", "former", b"former", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__first_member_id: _TypeAlias = _typing.Literal["first_member_id"]  # noqa: Y015
+    _WhichOneofArgType__first_member_id: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id"]  # noqa: Y015
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__first_member_id) -> _WhichOneofReturnType__first_member_id | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
 
 Global___CommitValue: _TypeAlias = CommitValue  # noqa: Y015
