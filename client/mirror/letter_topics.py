@@ -46,7 +46,7 @@ async def copy_new_letter_topics(source: MirrorSource, target: MirrorTarget, top
         selection = TopicSelection([topic.name])
         factor = replication_factor_of(topic, selection, await target.machine_count())
         request = CreateTopicRequest(
-            name=new_name(topic.name, names),
+            name=new_name(topic.name, names) or topic.name,
             partitions=topic.partitions,
             replication_factor=factor,
             config=config_of(topic, selection, factor),

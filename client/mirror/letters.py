@@ -47,7 +47,7 @@ def common_notes(
     """
     ends, positions = {_key(note): note.below for note in newer}, positions_in(newer)
     letters = {job.offset: job.letter for job in left_out if job.HasField("letter")}
-    notes = {}
+    notes: dict[tuple[int, int, bool], int] = {}
     for note in older:
         index = note.letter_partition
         concerned = (letters[at] for at in (letters if note.onward else {note.offset} & letters.keys()))

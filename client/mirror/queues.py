@@ -345,6 +345,15 @@ def _origins(topic: TargetTopic) -> Iterator[str]:
             yield name
 
 
+async def _check_letters_are_copied(source: BackupAdmin, queue: QueueSummary, progress: Progress, names: Names) -> None:
+    """Raise if a queue has letters in a default topic without a copy. Their jobs would count as finished here."""
+    lacking = {_letter_topic(queue, partition.topic) for partition in progress} - names.keys()
+    if lacking and not queue.settings.dead_letter_topic and queue.counts and queue.counts.dead:
+        for topic in sorted(lacking.intersection((await source.describe_queue(queue.name)).dead_letter_topics)):
+            text = f"its dead letters are in topic {topic}, which is excluded, or hidden from the mirror's user"
+            raise PenstockError(Reason.INVALID_CONFIG, text)
+
+
 def _only_here_notes(there: Listing, here: Listing, names: Names) -> list[str]:
     """Return a note for each queue that only the target has, and that reads a copy or may do so later."""
     copies = set(names.values())
@@ -465,6 +474,8 @@ class QueueFollower:
                 safe_progress=copies.with_letters_here(there.summaries.get(name), safe),
             )
             with self._noting(f"queue {name!r} is left out"):
+                if topics and not missing_outputs and queue.there:
+                    await _check_letters_are_copied(source.admin, queue.there, queue.source_progress, copies.names)
                 await self._follow_queue(source, queue, copies)
 
         await for_each(sorted(copied | newest), follow_queue, GROUPS_AT_ONCE)

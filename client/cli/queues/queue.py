@@ -3,6 +3,7 @@
 A queue leases single records of topics, its jobs, to workers, much like a Kafka share group.
 """
 
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
 from typing import Annotated, Any
@@ -374,6 +375,10 @@ def delete(
     queue_names = list(dict.fromkeys(names or ()))
     if not queue_names:
         raise typer.BadParameter("name the queues to delete")
+    named = ", ".join(map(printable, queue_names))
+    question = f"{RECORDS_MAY_GO} Delete {named} with any dead letters, and forget which jobs are done?"
+    if not settings.dry_run and not sys.stdin.isatty():  # nobody would answer, so do not wait for the cluster
+        confirm(settings, question)
 
     async def once(admin: Admin) -> int:
         async def tell(name: str) -> None:
@@ -382,8 +387,7 @@ def delete(
 
         await each(queue_names, tell, at_once=ASKED_AT_ONCE)
         if not settings.dry_run:
-            named = ", ".join(map(printable, queue_names))
-            confirm(settings, f"{RECORDS_MAY_GO} Delete {named}, and forget which jobs are done?")
+            confirm(settings, question)
         _, errors = await delete_each(
             settings,
             queue_names,

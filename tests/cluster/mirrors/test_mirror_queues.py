@@ -282,3 +282,14 @@ async def test_rule_80_a_retry_is_copied_only_with_the_outputs_of_its_jobs(sites
                 await has_settings(sites, await sites.admin.alter_queue(sites.name, max_deliveries=7))
     await sites.force(validate_only=False)
     assert (await sites.target.retry_jobs(sites.name)).retried == 1
+
+
+async def test_a_queue_whose_letters_are_not_mirrored_is_left_out(sites, queues):
+    there, _ = queues
+    await sites.write(1)
+    await there.settle(await there.take_exactly(1), GIVE_UP)
+    await there.until(dead=1, dying=0)
+    async with sites.mirror(excluded=["*.__dead__.*"]):
+        await sites.leaves_out("its dead letters are in topic")
+    with pytest.raises(PromotionRefusedError, match="its dead letters are in topic"):
+        await sites.promote()

@@ -132,7 +132,7 @@ def test_the_job_that_kills_its_workers_is_retried(admin, jobs):
 @pytest.mark.own_cluster
 def test_a_letter_keeps_neither_its_key_nor_later_records_and_gives_the_same_job(cluster, admin, jobs):
     def content(job):
-        return job.offset, job.key, job.value, list(job.headers), job.timestamp
+        return job.offset, job.key, job.value, list(job.headers), job.time
 
     admin.create_queue(jobs.queue, [jobs.topic], ordered=True, lease_ms=600_000)
     admin.alter_topic(jobs.topic, {"finished_retention_ms": 0})
