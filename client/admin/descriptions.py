@@ -267,6 +267,8 @@ class LogDescription:
     """The partition's bytes in tiered storage. The fields above describe the disk alone; a record may be in both."""
     total_bytes: int = 0
     """About the size of all records that can be read, from the disk or the tier, each counted once."""
+    producer_bytes: int = 0
+    """The space of the request ids and idempotent producers that it remembers. They outlast their records."""
 
 
 @dataclass(frozen=True, slots=True)

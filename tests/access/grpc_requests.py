@@ -127,6 +127,11 @@ def begun(world: World, request: type[Message]) -> Requests:
     return request(transactional_id=world.transactional_id)
 
 
+def delete_transactional_id(world: World) -> Requests:
+    world.has_transactional_id()
+    return transaction.DeleteTransactionalIdRequest(transactional_id=world.transactional_id)
+
+
 def committed(world: World, request: type[Message], **fields: Any) -> Requests:
     return request(group_id=world.commits(), **fields)
 
@@ -293,6 +298,7 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "TransactionService/ListTransactions": lambda w: w.begins() and transaction.ListTransactionsRequest(page_size=1000),
     "TransactionService/DescribeTransaction": lambda w: begun(w, transaction.DescribeTransactionRequest),
     "TransactionService/AbortTransaction": lambda w: begun(w, transaction.AbortTransactionRequest),
+    "TransactionService/DeleteTransactionalId": delete_transactional_id,
     "SchemaService/RegisterSchema": lambda w: schema.RegisterSchemaRequest(
         subject=w.subject, schema=schema.Schema(text=SCHEMA)
     ),

@@ -10,3 +10,8 @@ def acl_text(acl: Acl) -> str:
     resource = f"{acl.resource_type} {acl.resource_name + '*' * acl.prefixed!r}"
     host = "" if acl.host == "*" else f" from {acl.host!r}"
     return f"{'denies' if acl.denies else 'allows'} {acl.principal!r} {acl.operation.upper()} on {resource}{host}"
+
+
+def kept_note(denial: Acl) -> str:
+    """Return the sentence about a denial that a topic gets from the topic that it is made from."""
+    return f"as for its source, an ACL {acl_text(denial)}. If that is not wanted, use `penstock acl remove`"

@@ -439,13 +439,13 @@ def restore(  # noqa: PLR0913  the options of the command
     before: Before = None,
     topics: Topics = None,
     rename: Annotated[
-        list[str] | None, typer.Option(metavar="OLD=NEW", help="Restore a topic under another name. Repeatable.")
+        list[str] | None, typer.Option(metavar="OLD=NEW", help="Another name, without retention. Repeatable.")
     ] = None,
     config: Annotated[
         list[str] | None, typer.Option(metavar="KEY=VALUE", help="Another setting for all topics. Repeatable.")
     ] = None,
     replication_factor: Annotated[
-        int | None, typer.Option(min=1, help="Default: as before, or the number of machines if there are fewer.")
+        int | None, typer.Option(min=1, help="Default: as before, but at least 3, as far as they fit.")
     ] = None,
     metadata: Annotated[
         bool | None,

@@ -230,7 +230,7 @@ def topic_size_metrics(logs: Iterable[Log], image: MetadataImage) -> Iterator[Me
     sizes: Counter[str] = Counter()
     for log in logs:
         if (topic := image.topics.get(log.key.topic_id)) is not None:
-            sizes[topic.name] += log.state.size_bytes
+            sizes[topic.name] += log.stored_bytes
     rows = [((name,), size) for name, size in sizes.most_common(MAX_TOPICS)]
     if left_out := len(sizes) - len(rows):
         rows.append(((OTHER_TOPICS,), sizes.total() - sum(size for _, size in rows)))

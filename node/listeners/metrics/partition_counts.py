@@ -21,7 +21,8 @@ def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -
         for info in topic.partitions:
             problem = partition_problem(topic, info, image.nodes)
             if problem is not None and (is_controller if problem == OFFLINE else info.leader == node_id):
-                counts[problem if partition_problem(topic, info) else WITHOUT_ROOM] += 1
+                lacks_room = problem == UNDER_MIN_ISR and not partition_problem(topic, info)
+                counts[WITHOUT_ROOM if lacks_room else problem] += 1
     return counts
 
 

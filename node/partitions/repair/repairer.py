@@ -97,6 +97,8 @@ class _DamagedLog:
     """The confirmed damage, in offset order. Adjacent ranges that are alike are merged."""
     files: set[str] = field(default_factory=set)
     """The files whose damage has been logged."""
+    late: set[int] = field(default_factory=set)
+    """The nodes whose answers have timed out."""
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held for a round, and while records are given up."""
     reported: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the pause before the next round
@@ -238,7 +240,7 @@ class Repairer:
         try:
             while (partition := self._replicas.find(key)) is not None and (log := partition.shell.log) is not None:
                 began_ms = monotonic_ms()
-                copier = self._copier(partition, log, TIMEOUT_MS + pause_ms)
+                copier = self._copier(partition, log, damaged, TIMEOUT_MS + pause_ms)
                 async with damaged.turn:
                     has_repaired = await self._round(partition, log, damaged, copier)
                 if not damaged.known and not damaged.reported.is_set():
@@ -256,14 +258,14 @@ class Repairer:
         finally:
             damaged.task = damaged.repaired = None
 
-    def _copier(self, partition: Partition, log: Log, timeout_ms: int) -> RangeCopier:
+    def _copier(self, partition: Partition, log: Log, damaged: _DamagedLog, timeout_ms: int) -> RangeCopier:
         image = self._image()
         info = image.partition(*log.key)
         other_replicas = [node for node in (info.replicas if info else ()) if node != self._replicas.node_id]
         # Healthy nodes are asked first, and among them the in-sync replicas.
         other_replicas.sort(key=lambda node: (node in self._replicas.unfit, info is not None and node not in info.isr))
         channels = {node: partial(self._channel_if_up, node) for node in other_replicas}
-        return RangeCopier(partition, log, dict(channels), self.writes, timeout_ms / 1000)
+        return RangeCopier(partition, log, dict(channels), self.writes, timeout_ms / 1000, damaged.late)
 
     def _copier_from(self, partition: Partition, log: Log, node_id: int) -> RangeCopier:
         channel = partial(self._channel_if_up, node_id)
@@ -389,7 +391,7 @@ class Repairer:
         has_transactions = any(topic.name == TRANSACTIONS_TOPIC for topic in self._image().topics.values())
         filler, lost = GapFiller(log, has_transactions=has_transactions), list[tuple[int, int]]()
         async with damaged.turn:
-            copier = self._copier(partition, log, TIMEOUT_MS + LAST_PAUSE_MS)
+            copier = self._copier(partition, log, damaged, TIMEOUT_MS + LAST_PAUSE_MS)
             try:
                 await self._round(partition, log, damaged, copier)
                 for damage in list(damaged.known):

@@ -878,7 +878,7 @@ class TopicLogSizes(_message.Message):
     def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def size_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """for each of `partitions`, as in LogInfo"""
+        """for each of `partitions`: size_bytes plus producer_bytes of LogInfo"""
 
     def __init__(
         self,
@@ -915,6 +915,7 @@ class LogInfo(_message.Message):
     KEPT_FOR_FIELD_NUMBER: _builtins.int
     TIER_BYTES_FIELD_NUMBER: _builtins.int
     TOTAL_BYTES_FIELD_NUMBER: _builtins.int
+    PRODUCER_BYTES_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     log_start_offset: _builtins.int
@@ -937,6 +938,8 @@ class LogInfo(_message.Message):
     """The size of the partition's tier. The fields above describe only the local disk. The newest records may be in both."""
     total_bytes: _builtins.int
     """About the size of all records that can be read, from the disk or the tier, each counted once. Absent before 0.19."""
+    producer_bytes: _builtins.int
+    """The space of the request ids and idempotent producers that it remembers, also of records that are deleted."""
     def __init__(
         self,
         *,
@@ -954,10 +957,11 @@ class LogInfo(_message.Message):
         kept_for: _builtins.str = ...,
         tier_bytes: _builtins.int = ...,
         total_bytes: _builtins.int | None = ...,
+        producer_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes", "total_bytes", b"total_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes", "cleaned_offset", b"cleaned_offset", "dirty_bytes", b"dirty_bytes", "high_watermark", b"high_watermark", "kept_for", b"kept_for", "leader", b"leader", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "record_count", b"record_count", "size_bytes", b"size_bytes", "stray", b"stray", "tier_bytes", b"tier_bytes", "topic_id", b"topic_id", "total_bytes", b"total_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes", "cleaned_offset", b"cleaned_offset", "dirty_bytes", b"dirty_bytes", "high_watermark", b"high_watermark", "kept_for", b"kept_for", "leader", b"leader", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "producer_bytes", b"producer_bytes", "record_count", b"record_count", "size_bytes", b"size_bytes", "stray", b"stray", "tier_bytes", b"tier_bytes", "topic_id", b"topic_id", "total_bytes", b"total_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__total_bytes: _TypeAlias = _typing.Literal["total_bytes"]  # noqa: Y015
     _WhichOneofArgType__total_bytes: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes"]  # noqa: Y015

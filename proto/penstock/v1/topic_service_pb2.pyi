@@ -332,7 +332,7 @@ class CreateTopicRequest(_message.Message):
     partitions: _builtins.int
     """0 means the operator's default, or else 1."""
     replication_factor: _builtins.int
-    """0 means the operator's default, or else 3, or the number of nodes if there are fewer. At least min_insync_replicas
+    """0 means the operator's default, or else 3, or the number of nodes until there are 3. At least min_insync_replicas
     nodes must be up; replicas on nodes that are down are filled when these are back, and are not in the ISR until then.
     """
     request_id: _builtins.str

@@ -44,6 +44,10 @@ class TransactionServiceStub:
     DescribeTransaction: _grpc.UnaryUnaryMultiCallable[_transaction_service_pb2.DescribeTransactionRequest, _transaction_service_pb2.DescribeTransactionResponse]
     AbortTransaction: _grpc.UnaryUnaryMultiCallable[_transaction_service_pb2.AbortTransactionRequest, _transaction_service_pb2.AbortTransactionResponse]
     """Aborts an open transaction, whatever its program does. The program is told so and may begin the next one."""
+    DeleteTransactionalId: _grpc.UnaryUnaryMultiCallable[_transaction_service_pb2.DeleteTransactionalIdRequest, _transaction_service_pb2.DeleteTransactionalIdResponse]
+    """Deletes a transactional id, so that it does not count for a quota. Its producers are fenced, as by a takeover, and a
+    new one may use it again. Fails with TRANSACTIONAL_ID_IN_USE while it has an open transaction.
+    """
 
 @_typing.type_check_only
 class TransactionServiceAsyncStub(TransactionServiceStub):
@@ -61,6 +65,10 @@ class TransactionServiceAsyncStub(TransactionServiceStub):
     DescribeTransaction: _aio.UnaryUnaryMultiCallable[_transaction_service_pb2.DescribeTransactionRequest, _transaction_service_pb2.DescribeTransactionResponse]  # type: ignore[assignment]
     AbortTransaction: _aio.UnaryUnaryMultiCallable[_transaction_service_pb2.AbortTransactionRequest, _transaction_service_pb2.AbortTransactionResponse]  # type: ignore[assignment]
     """Aborts an open transaction, whatever its program does. The program is told so and may begin the next one."""
+    DeleteTransactionalId: _aio.UnaryUnaryMultiCallable[_transaction_service_pb2.DeleteTransactionalIdRequest, _transaction_service_pb2.DeleteTransactionalIdResponse]  # type: ignore[assignment]
+    """Deletes a transactional id, so that it does not count for a quota. Its producers are fenced, as by a takeover, and a
+    new one may use it again. Fails with TRANSACTIONAL_ID_IN_USE while it has an open transaction.
+    """
 
 class TransactionServiceServicer(metaclass=_abc_1.ABCMeta):
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
@@ -105,5 +113,15 @@ class TransactionServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_transaction_service_pb2.AbortTransactionResponse, _abc.Awaitable[_transaction_service_pb2.AbortTransactionResponse]]:
         """Aborts an open transaction, whatever its program does. The program is told so and may begin the next one."""
+
+    @_abc_1.abstractmethod
+    def DeleteTransactionalId(
+        self,
+        request: _transaction_service_pb2.DeleteTransactionalIdRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_transaction_service_pb2.DeleteTransactionalIdResponse, _abc.Awaitable[_transaction_service_pb2.DeleteTransactionalIdResponse]]:
+        """Deletes a transactional id, so that it does not count for a quota. Its producers are fenced, as by a takeover, and a
+        new one may use it again. Fails with TRANSACTIONAL_ID_IN_USE while it has an open transaction.
+        """
 
 def add_TransactionServiceServicer_to_server(servicer: TransactionServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

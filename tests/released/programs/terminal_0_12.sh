@@ -1,5 +1,5 @@
 # releases: ab8de40 3a1e8e4 bfca847 f43eb76
-# A script that was started on a terminal meets no question where 0.12 had none.
+# A script that was started on a terminal meets no question where 0.12 had none, unless it deletes unread records.
 . "$(dirname "$0")/cases.sh"
 topic=purge-$$
 
@@ -7,5 +7,5 @@ exits 0 penstock topic create "$topic"
 seq 2000 | exits 0 penstock produce "$topic"
 exits 0 penstock queue create "$topic" --dead-letter-topic sample
 exits 0 penstock queue alter "$topic" --dead-letter-topic "$topic"
-exits 0 penstock topic alter "$topic" --config retention_ms=1 --format json
+exits 0 penstock topic alter "$topic" --config retention_ms=1 --yes --format json
 shows '"retention_ms": 1,'

@@ -469,7 +469,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "124",
         "a leader with room fills the reserves of its followers",
         FEW,
-        (Edit(Partition, "_check_reserve", "view.full & view.isr", "frozenset()"),),
+        (Edit(Partition, "_full_followers", "view.full & view.isr", "frozenset()"),),
         world_of=with_reserves,
     ),
     _mutant(

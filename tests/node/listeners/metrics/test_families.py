@@ -40,7 +40,7 @@ def test_the_largest_topics_have_their_bytes_and_the_others_a_sum(monkeypatch):
     monkeypatch.setattr(families, "MAX_TOPICS", 2)
     image = SimpleNamespace(topics={name.encode(): SimpleNamespace(name=name) for name in "abyz"})
     sizes = [(b"a", 1), (b"b", 2), (b"y", 2), (b"y", 2), (b"z", 9), (b"deleted", 50)]
-    logs = [SimpleNamespace(key=PartitionKey(one, 0), state=SimpleNamespace(size_bytes=size)) for one, size in sizes]
+    logs = [SimpleNamespace(key=PartitionKey(one, 0), stored_bytes=size) for one, size in sizes]
     stored, left_out = families.topic_size_metrics(logs, image)
     assert [(one.labels["topic"], one.value) for one in stored.samples] == [("z", 9), ("y", 4), ("(other)", 3)]
     assert left_out.samples[0].value == 2

@@ -81,6 +81,7 @@ class TestNode:
             tiers=None,
             repairer=unused,
             is_leader_whole=unused,
+            letter_reserve=unused,
         )
         self.replicas = ReplicaManager(
             ("c", self.id), self.store, self.writer.submit, self.cluster.options, dependencies
