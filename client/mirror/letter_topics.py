@@ -13,6 +13,7 @@ from penstock.client.mirror.topics import (
     TargetTopic,
     TopicSelection,
     config_of,
+    named_factor,
     replication_factor_of,
     selections_of,
     uncopied_topics,
@@ -48,7 +49,7 @@ async def copy_new_letter_topics(source: MirrorSource, target: MirrorTarget, top
         request = CreateTopicRequest(
             name=new_name(topic.name, names) or topic.name,
             partitions=topic.partitions,
-            replication_factor=factor,
+            replication_factor=named_factor(selection, factor),
             config=config_of(topic, selection, factor),
         )
         origin = MirrorOrigin(cluster.cluster_id, topic.name, topic.topic_id)

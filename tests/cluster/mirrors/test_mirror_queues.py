@@ -244,6 +244,7 @@ async def test_a_switch_takes_a_new_letter_topic_along(sites, queues):
     await here.until(dead=3, dying=0)
 
 
+@pytest.mark.nightly  # it waits until the first site has forgotten its worker
 async def test_letters_outlast_a_lost_site_and_the_way_back(sites, queues):
     there, here = queues
     letters = f"{sites.name}.__dead__.{sites.name}"
@@ -255,8 +256,13 @@ async def test_letters_outlast_a_lost_site_and_the_way_back(sites, queues):
         await here.until(dead=2)
     assert sorted((await sites.force(validate_only=False)).promoted) == [sites.name, letters]
 
-    await sites.admin.delete_queue(sites.name, force=True)
     await sites.admin.delete_topic(sites.name)
+
+    async def is_free():
+        queue = (await sites.admin.describe_queue(sites.name)).summary
+        return not queue.workers and letters not in [one.name for one in await sites.admin.list_topics()]
+
+    await poll_until(is_free)
     async with MirrorTarget(sites.there) as first_site:
         back = replace(sites, admin=sites.target, target=first_site)
         async with back.mirror():

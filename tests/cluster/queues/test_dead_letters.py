@@ -169,6 +169,7 @@ def test_no_command_takes_dead_letters_without_saying_so(shell, admin, jobs):
         (("queue", "purge", jobs.queue), "3 dead letters"),
         (("queue", "delete", jobs.queue, "--force"), "3 dead letters"),
         (("topic", "trim", jobs.dead, "--everything"), "would lose up to 3 dead letter(s)"),
+        (("topic", "alter", jobs.dead, "--config", "retention_ms=1"), "would lose up to 3 dead letter(s)"),
         (("topic", "delete", jobs.dead), "would lose up to 3 dead letter(s)"),
         (("topic", "delete", jobs.topic), "could not retry up to 3 dead letter(s)"),
     ):
