@@ -493,7 +493,7 @@ class Admin(BlockingClient):
     ) -> QueueSettings:
         """Create a queue, and return all its settings. QueueSettings explains them; None is the default.
 
-        The queue begins in `topics` now, and in others when a worker first names them. The dead-letter topic must
+        The queue begins in `topics` now, and in others when a worker first names them. A `dead_letter_topic` must
         exist, and dead letters are written with this user's rights. Raises QueueExistsError, UnknownTopicError,
         InvalidRequestError, QueueLimitError, and OutcomeUnknownError if the answer was lost.
         """
@@ -532,7 +532,7 @@ class Admin(BlockingClient):
     ) -> QueueSettings:
         """Change settings of a queue, and return all of them. An argument that is None leaves its setting unchanged.
 
-        An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
+        An empty `dead_letter_topic` means the default. Naming one, even the same, has dead letters written with this
         user's rights from now on. `priorities` changes only the topics that it names, and 0 removes one.
         """
         return self._run(
@@ -614,7 +614,7 @@ class Admin(BlockingClient):
 
         No record is published, and the dead letters stay in their topic. This makes as many calls as it needs, and
         ends early if the queue is full. No call is retried: a lost answer raises OutcomeUnknownError. After any error,
-        some jobs may be back in the queue. Raises InvalidRequestError if the queue has no dead-letter topic.
+        some jobs may be back in the queue.
         """
         return self._run(self._inner.retry_jobs(queue, max_jobs=max_jobs, validate_only=validate_only))
 

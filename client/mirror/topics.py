@@ -18,10 +18,12 @@ from itertools import takewhile
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.admin.topic_config import ConfigValue, config_message, names_of_none
 from penstock.client.admin.topic_requests import topic_of
+from penstock.client.backup.plans import letter_topics
 from penstock.client.copying.replicas import factor_of_copy, factor_to_name, min_insync_of_copy, present_factor
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 from penstock.protocol.mirror_setting import (
@@ -104,7 +106,17 @@ class TopicSelection:
 
     def wants(self, name: str) -> bool:
         """Return whether a topic of the source is to be copied."""
-        return name in self.renames or _is_chosen(name, self.patterns, self.excluded)
+        if name in self.renames:
+            return True
+        if not origin_topic(name):
+            return _is_chosen(name, self.patterns, self.excluded)
+        # A default dead-letter topic goes with its origin, unless a pattern means such topics themselves.
+        if letter_topics.new_name(name, self.renames):
+            return not any("__dead__" in one and fnmatchcase(name, one) for one in self.excluded)
+        is_named = not self.patterns or any(letter_topics.matches(name, one) for one in self.patterns)
+        return is_named and not any(
+            letter_topics.matches(name, one) for one in (*self.excluded, *self.renames.values())
+        )
 
     def asks_for(self, name: str) -> bool:
         """Return whether a topic is asked for specifically: renamed, or matched by a pattern with a literal start."""
@@ -122,7 +134,7 @@ class TopicSelection:
 
     def name_here(self, name: str) -> str:
         """Return the name of a topic's copy."""
-        return self.renames.get(name, name)
+        return letter_topics.new_name(name, self.renames) or name
 
 
 @dataclass(frozen=True, slots=True)
@@ -369,7 +381,8 @@ def config_of(
     source: SourceTopic, selection: TopicSelection, replication_factor: int, *, can_tier: bool = False
 ) -> pb.TopicConfig:
     """Return the settings of a copy, without `mirror`. `can_tier`: the target can keep copies in a tier."""
-    config, changes = pb.TopicConfig(), config_message(selection.config)
+    asked = letter_topics.changes_for(source.name, selection.config)
+    config, changes = pb.TopicConfig(), config_message(asked)
     config.CopyFrom(source.config)
     config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
     config.explicit.extend(filter(None, [selection.entry]))
@@ -382,7 +395,7 @@ def config_of(
     if source.lineage.ancestors and source.lineage.is_final:
         config.lineage = str(source.lineage)
     # Drop what the operator overrides or sets to "none".
-    chosen = {*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)}
+    chosen = {*(changed.name for changed, _ in changes.ListFields()), *names_of_none(asked)}
     for name in chosen:
         config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
     config.MergeFrom(changes)

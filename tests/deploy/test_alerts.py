@@ -331,6 +331,7 @@ SOONER = {
     "PenstockQueueStopped": (1, "QUEUE_CANNOT_READ QUEUE_CANNOT_WRITE"),
     "PenstockQueueFull": (5, "QUEUE_FULL"),
     "PenstockDeadLettersRefused": (5, "DEAD_LETTERS_REFUSED"),
+    "PenstockJobsGivenUp": (5, "JOBS_GIVEN_UP"),
     "PenstockJobsVanished": (0, "JOBS_VANISHED"),
     "PenstockMirrorNotRunning": (2, "MIRROR_NOT_RUNNING"),
     "PenstockMirrorIncomplete": (5, "MIRROR_INCOMPLETE"),

@@ -6,7 +6,6 @@ to each tier's current index, with a sequence number. Rules are numbered as in r
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from fnmatch import fnmatchcase
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -23,6 +22,7 @@ from penstock.client.backup.formats.backup_format import (
     path_of,
 )
 from penstock.client.backup.formats.tier_format import TierObjectName, parse_name
+from penstock.client.backup.plans.letter_topics import matches
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
@@ -131,8 +131,8 @@ def _compacts(topic: TopicBackup) -> bool:
 
 
 def chosen(names: Iterable[str], patterns: Sequence[str]) -> list[str]:
-    """Return the names that match one of the patterns, in order. Without patterns: all."""
-    return [name for name in names if not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)]
+    """Return the names that match one of the patterns, and their default dead-letter topics. No pattern means all."""
+    return [name for name in names if not patterns or any(matches(name, pattern) for pattern in patterns)]
 
 
 def absent(names: Collection[str], patterns: Iterable[str]) -> list[str]:

@@ -35,6 +35,7 @@ from penstock.client.backup.locations.object_store import DryRunStore, is_same_l
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans import state_kinds as kinds
 from penstock.client.backup.plans.backup_plan import chosen
+from penstock.client.backup.plans.letter_topics import changes_for
 from penstock.client.backup.plans.metadata_plan import MetadataEntries
 from penstock.client.backup.plans.restore_options import RestoreOptions as RestoreOptions
 from penstock.client.backup.plans.restore_options import RestoreProgress as RestoreProgress
@@ -61,7 +62,7 @@ from penstock.client.backup.restore.backup_choice import BackupBefore, latest_of
 from penstock.client.backup.restore.backup_reader import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
 from penstock.client.backup.restore.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.restore.metadata_restore import MetadataRestore
-from penstock.client.backup.restore.queue_restore import QueueRestore, queue_names
+from penstock.client.backup.restore.queue_restore import QueueRestore, queue_names, surviving_letter_topics
 from penstock.client.backup.restore.restore_room import RestoreRoom
 from penstock.client.backup.tiers.tier_job import attach_restored, row_of_format_1
 from penstock.client.backup.tiers.tier_recovery import save_later_records
@@ -315,7 +316,8 @@ class RestoreJob:
             mark = restore.mark(target.topic)
             if target.name in present and (options.config or present[target.name].config.restoring != mark):
                 risk = at_risk(target, skips_damaged=options.skips_damaged)
-                config = with_damage(lineage_config(target.topic), risk) | {**options.config, "restoring": mark}
+                changes = changes_for(target.name, options.config)
+                config = with_damage(lineage_config(target.topic), risk) | {**changes, "restoring": mark}
                 await self._cluster.alter_topic(target.name, config, validate_only=validate_only)
 
     def _record_step(self, restore: _Restore) -> _Step:
@@ -612,6 +614,7 @@ def _targets(
     if is_interrupted(manifest.name, selected, present, is_held=is_held):
         opened = [one for one in selected if is_restored_from(present.get(one.name), one.topic)]
     marks, done = {name: topic.config.restoring for name, topic in present.items()}, {one.name for one in opened}
+    done |= surviving_letter_topics(selected, present)
     selected = [one for one in selected if one.name not in done]
     existing = [name for _, name in selected if name in marks and backup_in_mark(present[name]) != manifest.name]
     if existing and not options.skips_existing:

@@ -24,6 +24,7 @@ from penstock.client import (
 from penstock.client.cli.common.output import say
 from penstock.client.cli.common.times import offsets_at
 from penstock.client.cli.settings import Format, Settings
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of, is_default_of, origin_topic
 
 TIMEOUT_SHARE = 1 / 6
 """The share of the timeout for which coordinators are awaited, and then the leaders of the topics."""
@@ -37,7 +38,7 @@ _TEXTS: Mapping[Loss, str] = {
     "unread_records": "would lose {count} record(s) of topic {topic} that it has not read",
     "offsets": "would lose its offsets in topic {topic}",
     "unfinished_jobs": "would lose {count} unfinished job(s) of topic {topic}",
-    "retries": "could not retry dead letters whose jobs are deleted from topic {topic}",
+    "retries": "could not retry {count} dead letter(s) from topic {topic}",
     "dead_letters": "would lose {count} dead letter(s) in topic {topic}",
     "dead_letter_topic": "would lose its dead-letter topic {topic}",
 }
@@ -125,7 +126,10 @@ class _TopicReaders:
         self.used = {one.topic for group in self._groups for one in group.partitions}
         for queue in self._all_queues:
             self.used.update(queue.topics, [queue.settings.dead_letter_topic or ""])
-        letters = {name for queue in self._queues if (name := queue.summary.settings.dead_letter_topic)}
+        letters = {name for name in self._topics if origin_topic(name)}
+        letters |= {
+            _letter_topic(one.summary, name) for one in self._queues for name in self._topics & {*one.summary.topics}
+        }
         self._deadline_s = asyncio.get_running_loop().time() + timeout_s
         await asyncio.gather(*map(self._find_logs, sorted(self.used & self._topics | letters)))
 
@@ -187,27 +191,31 @@ class _TopicReaders:
         if logs is not None and deletion.before is not None:
             deleted = {at: range(log.start, min(log.stop, deletion.before.get(at, 0))) for at, log in logs.items()}
         queues = [queue for queue in self._queues if topic in queue.summary.topics]
-        for queue in queues if _count(deleted) != 0 else ():
-            yield from self._of_queue(queue, topic, deleted)
+        for queue in queues:
+            yield from self._of_queue(queue, topic, deleted, whole_topic=deletion.whole_topic)
         if deletion.finished and (queues or self.unknown):
             deleted = logs
         for group in self._groups:
             yield from _of_group(group, topic, deleted, whole_topic=deletion.whole_topic)
-        for name in (queue.name for queue in self._all_queues if queue.settings.dead_letter_topic == topic):
-            if _count(deleted) != 0:
+        for name, named in ((queue.name, queue.settings.dead_letter_topic) for queue in self._all_queues):
+            if (named == topic if named else is_default_of(name, topic)) and _count(deleted) != 0:
                 yield ReaderLoss("queue", name, topic, "dead_letters", _count(deleted))
-            if deletion.whole_topic:
+            if named == topic and deletion.whole_topic:  # a default one is created again
                 yield ReaderLoss("queue", name, topic, "dead_letter_topic")
 
     def _of_queue(
-        self, queue: QueueDescription, topic: str, deleted: Mapping[int, range] | None
+        self, queue: QueueDescription, topic: str, deleted: Mapping[int, range] | None, *, whole_topic: bool
     ) -> Iterator[ReaderLoss]:
-        name, letters = queue.summary.name, queue.summary.settings.dead_letter_topic
+        name, letters = queue.summary.name, _count(self._logs.get(_letter_topic(queue.summary, topic)))
         count = None if deleted is None else _unfinished(queue, topic, deleted)
         if count != 0:
             yield ReaderLoss("queue", name, topic, "unfinished_jobs", count)
-        if letters and _count(self._logs.get(letters)) != 0:
-            yield ReaderLoss("queue", name, topic, "retries")
+        if whole_topic and letters != 0:  # a retry needs the topic, but none of its records
+            yield ReaderLoss("queue", name, topic, "retries", letters)
+
+
+def _letter_topic(queue: QueueSummary, topic: str) -> str:
+    return dead_letter_topic_of(queue.name, queue.settings.dead_letter_topic, topic)
 
 
 def _count(offsets: Mapping[int, range] | None) -> int | None:

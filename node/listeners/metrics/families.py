@@ -319,6 +319,7 @@ _QUEUE_COUNTS = (
     ("put_back_jobs", "put_back", "Waiting jobs that were delivered before"),
     ("delayed_jobs", "delayed", "Waiting jobs that are known not to be due"),
     ("leased_jobs", "leased", "Jobs that workers have taken and not settled"),
+    ("dead_letters", "dead", "Dead letters that were neither retried nor dropped"),
     ("unwritten_dead_letters", "dying", "Jobs that are given up, and whose dead letters are not written yet"),
     ("open_jobs", "open", "Jobs that count towards the queue's max_open"),
 )

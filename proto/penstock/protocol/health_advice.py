@@ -569,7 +569,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
     "JOBS_GIVEN_UP": ConditionText(
         "no worker gets these jobs until they are retried",
         "`penstock queue describe {queue}` names the topics of their dead letters, which say why. Remove the cause, "
-        "and run `penstock queue retry {queue}`. To drop the jobs instead, trim those topics",
+        "and run `penstock queue retry {queue}`. To drop the jobs instead: `penstock topic trim TOPIC --everything` "
+        "for each of those topics",
     ),
     "JOBS_VANISHED": ConditionText(
         "no worker gets these jobs, and they have no dead letters",

@@ -87,10 +87,22 @@ def test_each_topic_has_a_limit_and_a_waiting_task_has_none(kombu: Messaging) ->
         ".bindings": ("compact", None, None),
         ".tasks.jobs": ("delete", None, HOUR_MS),
         ".delayed.jobs": ("delete", None, HOUR_MS),
-        ".dead.jobs": ("delete", 7 * DAY_MS, None),
+        ".dead.jobs": ("delete", None, HOUR_MS),
         ".broadcast.events": ("delete", 600_000, None),
         ".replies": ("delete", 600_000, None),
     }
+
+
+@pytest.mark.parametrize(("days", "is_worker", "is_ended"), [(7, True, True), (7, False, False), (3, True, False)])
+def test_a_worker_ends_the_expiry_of_dead_letters_unless_it_is_the_operators(
+    kombu: Messaging, monkeypatch: pytest.MonkeyPatch, days: int, *, is_worker: bool, is_ended: bool
+) -> None:
+    monkeypatch.setattr("penstock.client.celery.apps.is_worker", lambda: is_worker)
+    kombu.admin.create_topic(letters := f"{kombu.prefix}.dead.jobs", 1, config={"retention_ms": days * DAY_MS})
+    kombu.inbox("jobs")
+    config = kombu.admin.describe_topic(letters).config
+    expected = (None, HOUR_MS) if is_ended else (days * DAY_MS, None)
+    assert (config.retention_ms, config.finished_retention_ms) == expected
 
 
 @nightly

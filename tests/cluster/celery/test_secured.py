@@ -1,5 +1,6 @@
 """A Celery program on a node with TLS and access control, whose user has the manual's ACLs for one prefix."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.celery.sites import LATE, open_site
+from tests.commands import run_command
 from tests.nodes import formatted, running
 from tests.waiting import PATIENCE_S, wait_until
 
@@ -66,3 +68,20 @@ def test_another_prefix_is_refused(secured: DevCluster, admin: blocking.Admin, t
     files = dict(zip(("ssl_ca_certs", "ssl_certfile", "ssl_keyfile"), files_of(secured), strict=True))
     with open_site(secured, tmp_path, broker_url=url, broker_use_ssl=files) as site, pytest.raises(AccessDeniedError):
         site.send("work", "refused")
+
+
+def test_a_worker_that_may_not_end_the_expiry_of_dead_letters_names_the_command(
+    secured: DevCluster, admin: blocking.Admin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    admin.create_topic(letters := "old.dead.celery", 1, config={"retention_ms": 7 * 86_400_000})
+    admin.add_acls([Acl("User:old", "alter_configs", "topic", letters, denies=True)])
+    url = f"penstock://:{token_for(admin, 'old')}@{secured.bootstrap}/old"
+    files = dict(zip(("ca_certs", "certfile", "keyfile"), files_of(secured), strict=True))
+    with open_site(secured, tmp_path, broker_url=url, broker_use_ssl=files, result_backend="rpc://") as site:
+        site.start("a")
+        site.send("flaky", "retried").get(PATIENCE_S)
+        assert site.stop("a") == 0
+        (command,) = re.findall(r"To keep them, run `penstock (.*?)`", site.log("a"))
+    run_command(capsys, *command.split(), "-b", secured.bootstrap, variables=secured.client_environment)
+    config = admin.describe_topic(letters).config
+    assert (config.retention_ms, config.finished_retention_ms) == (None, 3_600_000)
