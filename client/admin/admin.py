@@ -8,7 +8,7 @@ which also defines their result types. `make blocking` generates the blocking Ad
 
 Terms: a node is a broker, and its store is its partition data on disk. Voters are the nodes of the controller quorum. A
 queue leases single records, its jobs, to workers, much like a Kafka share group. A job is settled when it is done or
-given up; one that is given up can be written to a dead-letter topic as a "dead letter". An "open" job is leased, put
+given up; one that is given up is written to a dead-letter topic as a "dead letter". An "open" job is leased, put
 back, delayed or waiting for its key. The feature level is the cluster's version of the metadata, like Kafka's
 metadata.version. In `lambda c: c.topics.DeleteTopic`, `c` is a broker's connection, and the lambda picks the RPC.
 """
@@ -736,7 +736,7 @@ class Admin:
     ) -> QueueSettings:
         """Create a queue, and return all its settings. QueueSettings explains them; None is the default.
 
-        The queue begins in `topics` now, and in others when a worker first names them. The dead-letter topic must
+        The queue begins in `topics` now, and in others when a worker first names them. A `dead_letter_topic` must
         exist, and dead letters are written with this user's rights. Raises QueueExistsError, UnknownTopicError,
         InvalidRequestError, QueueLimitError, and OutcomeUnknownError if the answer was lost.
         """
@@ -771,7 +771,7 @@ class Admin:
     ) -> QueueSettings:
         """Change settings of a queue, and return all of them. An argument that is None leaves its setting unchanged.
 
-        An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
+        An empty `dead_letter_topic` means the default. Naming one, even the same, has dead letters written with this
         user's rights from now on. `priorities` changes only the topics that it names, and 0 removes one.
         """
         settings = queues.settings_message(
@@ -850,7 +850,7 @@ class Admin:
 
         No record is published, and the dead letters stay in their topic. This makes as many calls as it needs, and
         ends early if the queue is full. No call is retried: a lost answer raises OutcomeUnknownError. After any error,
-        some jobs may be back in the queue. Raises InvalidRequestError if the queue has no dead-letter topic.
+        some jobs may be back in the queue.
         """
         return await queues.retry_jobs(self._caller, queue, max_jobs, validate_only=validate_only)
 

@@ -41,6 +41,7 @@ from penstock.client.mirror.groups import (
     rises,
     set_back,
 )
+from penstock.client.mirror.letter_topics import copy_new_letter_topics, mirrored_letter_topics
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.preview import SchemaPlanner
 from penstock.client.mirror.queues import OLD_TARGET, QueueFollower, first_jobs
@@ -121,12 +122,15 @@ class _Step(NamedTuple):
 
 
 async def mirrored_topics(target: MirrorTarget, names: Sequence[str]) -> tuple[list[TargetTopic], list[str]]:
-    """Return the named topics that are mirrored, and the names of the others. Raises MirrorError if one is unknown."""
+    """Return the named topics that are mirrored, and the names of the others. Raises MirrorError if one is unknown.
+
+    Their default dead-letter topics are among the mirrored ones.
+    """
     await target.check_support()
     present = await target.topics()
     if unknown := [name for name in names if name not in present]:
         raise MirrorError(f"this cluster has no topic {unknown[0]!r}")
-    topics = [present[name] for name in sorted(set(names))]
+    topics = [present[name] for name in sorted({*names, *mirrored_letter_topics(names, present)})]
     return [topic for topic in topics if topic.mirror], [topic.name for topic in topics if not topic.mirror]
 
 
@@ -177,6 +181,10 @@ class PromotionJob:
     async def run(self, names: Sequence[str]) -> Promotion:
         """Promote the topics, or none of them. Raises PromotionRefusedError, MirrorError and PenstockError."""
         topics, self.result.not_mirrored = await mirrored_topics(self._target, names)
+        if topics and not self._options.validate_only:
+            with contextlib.suppress(SourceUnavailableError):  # `_promote` waits for the source, or refuses
+                await copy_new_letter_topics(self._source, self._target, topics)
+            topics, self.result.not_mirrored = await mirrored_topics(self._target, names)
         if len(with_distinct_origins(topics)) > 1:
             raise MirrorError("two of the topics are copies of the same one: promote them one after the other")
         self._topics = {topic.name: topic for topic in topics}
@@ -548,6 +556,12 @@ class PromotionJob:
         if self._schemas is not None:
             await self._schemas.wait()
         await self._check_quiet(ends)
+        try:
+            await copy_new_letter_topics(self._source, self._target, self._topics.values())
+        except SourceUnavailableError as error:
+            return str(error)
+        new = sorted(mirrored_letter_topics(self._topics, await self._target.topics()))
+        _refuse([f"topic {name} is new at the source: stop the workers of its queue there" for name in new])
         copies = await compare_partitions(self._source, self._target, self._topics.values())
         if why := _not_compared(copies, ends):
             return why

@@ -189,6 +189,13 @@ groups:
         annotations:
           summary: "A queue of {{ $labels.instance }} cannot write its dead letters"
           description: "They are kept, until they fill the queue. `penstock cluster health` names it, and the error."
+      - alert: PenstockJobsGivenUp
+        expr: penstock_health_problems{reason="JOBS_GIVEN_UP"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of {{ $labels.instance }} has given up jobs"
+          description: "They stay as dead letters until they are retried or dropped. `penstock cluster health` names the queue."
       - alert: PenstockJobsVanished
         expr: penstock_health_problems{reason="JOBS_VANISHED"} > 0
         labels: {severity: warning}

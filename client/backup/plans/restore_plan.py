@@ -15,10 +15,12 @@ from penstock.client.backup.formats.backup_format import (
     TopicBackup,
     empty_batches,
 )
+from penstock.client.backup.plans import letter_topics
 from penstock.client.backup.plans.backup_plan import absent, chosen
 from penstock.client.copying.replicas import min_insync_of_copy
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.copied_batch import strip_producer
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.health_advice import SKIPPING as SKIPPING
 from penstock.protocol.lineage import LineageGap, TopicLineage
@@ -38,7 +40,8 @@ class TopicToRestore(NamedTuple):
     @property
     def lifted_limits(self) -> dict[str, Any]:
         """The retention that the topic does not get. One with another name is there to keep what the backup has."""
-        limits = {name: self.topic.config.get(name) for name in _LIMITS if self.name != self.topic.name}
+        is_copy = self.name != self.topic.name and not origin_topic(self.name)  # a queue keeps the letters it needs
+        limits = {name: self.topic.config.get(name) for name in _LIMITS if is_copy}
         limits["retention_bytes"] = limits.get("retention_bytes") or None  # 0 is no limit
         return {name: value for name, value in limits.items() if value is not None}
 
@@ -118,7 +121,7 @@ def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[
     if patterns and not chosen(names, patterns):
         raise BackupError(f"no topic of backup {manifest.name} matches {' or '.join(patterns)}")
     result = [
-        TopicToRestore(topic, renames.get(topic.name, topic.name))
+        TopicToRestore(topic, letter_topics.new_name(topic.name, renames) or topic.name)
         for topic in manifest.topics
         if topic.name in selected
     ]
@@ -136,7 +139,7 @@ def config_of(target: TopicToRestore, replication_factor: int, changes: Mapping[
     minimum = min_insync_of_copy(topic.config["min_insync_replicas"], topic.replication_factor, replication_factor)
     saved = {**topic.config, "min_insync_replicas": minimum}
     config = {name: value for name, value in saved.items() if value is not None and name not in lifted}
-    return config | lineage_config(topic) | dict(changes) | {"restoring": mark}
+    return config | lineage_config(topic) | dict(letter_topics.changes_for(topic.name, changes)) | {"restoring": mark}
 
 
 def lineage_config(topic: TopicBackup) -> dict[str, Any]:
