@@ -384,7 +384,7 @@ def test_a_suspect_starts_beside_a_stream_of_jobs_that_have_only_one_delivery():
 def test_a_suspect_that_runs_for_hours_holds_up_no_ordinary_jobs_for_a_last_delivery():
     world = World({"a": 50}, seconds=lambda job: 3_600 if job == ("a", 0) else 1)
     world.lose(2, 3)
-    world.stands["a"].partition.entries[1].lost = 4
+    world.stands["a"].partition.entries[1].deliveries = 1
     worker = Worker(world, process)
     world.run(ALONE_MS / 1000 + 10)
     worker.kill()
