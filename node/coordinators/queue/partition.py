@@ -25,6 +25,7 @@ import heapq
 from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 from penstock.node.coordinators.queue.contents import JobContent, invalid_delay_of, key_hash
 from penstock.node.coordinators.queue.letters import LetterPlace
@@ -41,6 +42,7 @@ from penstock.node.coordinators.queue.messages import (
     Settlement,
 )
 from penstock.node.coordinators.queue.state import Delivery, Entry, Parcel, QueueContext, Total
+from penstock.node.coordinators.queue.suspects import Place, place_of
 from penstock.protocol.due_times import INVALID_DUE_MS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import UNSETTLED_REASON
@@ -91,7 +93,7 @@ class QueuePartition:
         self.leased: dict[int, Entry] = {}
         self.put_back = self.delayed = self.dying = 0  # counts of entries; `put_back`: waiting, and delivered before
         self._ready: list[int] = []  # a heap of the offsets that can be delivered from the cache
-        self.suspects: list[int] = []
+        self.suspects: list[Place] = []
         """Like `_ready`, for the suspects that are kept apart."""
         self.lacking: list[int] = []
         """Like `_ready`, a heap of offsets, but the contents of these must be read again."""
@@ -127,7 +129,7 @@ class QueuePartition:
         if lease is None or not (lease.number == number if number else by_member and lease.worker == worker):
             return LOST  # rule 49
         if entry.is_suspect and action in _VERDICTS and reason != UNSETTLED_REASON:
-            self.queue.suspects.on_survived(entry)
+            self.queue.suspects.on_survived(entry, lease.worker)
             self._note(offset)
         if action == DONE:
             self.totals[Total.DONE] += 1
@@ -139,7 +141,7 @@ class QueuePartition:
             self.give_up(entry, reason or "the worker gave it up")
         elif by_member and (not number or entry.has_expired):
             # Rule 56: a Kafka client may mean an earlier delivery while it works on this one, so the lease stays.
-            entry.is_released |= action == AGAIN
+            entry.is_released |= action == AGAIN and reason != UNSETTLED_REASON
         else:
             self._put_back(entry, action, delay_ms, reason)
         return OK
@@ -181,7 +183,7 @@ class QueuePartition:
 
     def _lose(self, entry: Entry, delay_ms: int, reason: str) -> None:
         """End a delivery of which the worker has said nothing (rule 53)."""
-        if self.queue.suspects.on_lost(entry):
+        if entry.lease is None or self.queue.suspects.on_lost(entry, entry.lease.worker):
             self.give_up(entry, reason)
         else:
             entry.lost += 1
@@ -234,8 +236,7 @@ class QueuePartition:
             self.leased[entry.offset] = entry
             if entry.key_hash:
                 self._leased_keys.add(entry.key_hash)
-            if entry.is_suspect:
-                self.queue.suspects.hold(entry, entry.lease.worker)
+            self.queue.suspects.hold(entry, entry.lease.worker)
             self._start(entry)
         elif entry.parcel is not None:
             self.dying += 1
@@ -258,8 +259,7 @@ class QueuePartition:
             del self.leased[entry.offset]
             entry.is_released = False
             self._leased_keys.discard(entry.key_hash)
-            if entry.is_suspect:
-                self.queue.suspects.release(entry)
+            self.queue.suspects.release(entry, entry.lease.worker)
             self._coordinator.leases.remove(entry, entry.timer_ms)
         elif entry.parcel is not None:
             self.dying -= 1
@@ -375,7 +375,7 @@ class QueuePartition:
             heapq.heappush(self.lacking, entry.offset)
             self.queue.to_plan[self] = None
         elif self.queue.suspects.is_kept_apart(entry):
-            heapq.heappush(self.suspects, entry.offset)
+            heapq.heappush(self.suspects, place_of(entry))
             self.queue.offering_suspects[self] = None
         else:
             heapq.heappush(self._ready, entry.offset)
@@ -403,15 +403,17 @@ class QueuePartition:
         """Return the first suspect that is kept apart, and can be delivered without a read."""
         return self._first_of(self.suspects)
 
-    def _first_of(self, heap: list[int]) -> Entry | None:
+    def _first_of(self, heap: list[Any]) -> Entry | None:
         """Return the first job of `_ready` or `suspects` that can be leased, if this step has room for it."""
+        suspects = self.queue.suspects
         while heap and self._coordinator.changes < 2 * STEP_CHANGES:
-            entry = self.entries.get(heap[0])
+            first = heap[0]
+            entry = self.entries.get(first if isinstance(first, int) else first.offset)
             if entry is None or not self._may_give(entry):
                 heapq.heappop(heap)
                 continue
             content = self._contents.get(entry.offset)
-            if content is None or self.queue.suspects.is_kept_apart(entry) != (heap is self.suspects):
+            if content is None or first != (place_of(entry) if suspects.is_kept_apart(entry) else entry.offset):
                 heapq.heappop(heap)
                 self._offer(entry)
             elif content.problem or entry.deliveries >= self.queue.info.settings.max_deliveries:
@@ -593,7 +595,7 @@ class QueuePartition:
         self._coordinator.cached_bytes -= sum(content.size + CACHED_BYTES for content in self._contents.values())
         self._contents = {}
         self.ahead.clear()
-        self.lacking = sorted({*self.lacking, *self._ready, *self.suspects})
+        self.lacking = sorted({*self.lacking, *self._ready, *(place.offset for place in self.suspects)})
         self._ready, self.suspects = [], []
         self.read_offset, self.read_epoch, self.next_append_time_ms = self.cursor, self.cursor_epoch, None
         self.generation += 1

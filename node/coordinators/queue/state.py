@@ -82,6 +82,10 @@ class Entry:
     """Its latest delivery was lost, so the job may be what crashes workers."""
     limit: int = 0
     """For a suspect: how many suspects a worker may hold with it. 0 is no limit."""
+    is_accused: bool = False
+    """For a suspect: its last delivery was lost once with no other suspect that is kept apart. It is not stored."""
+    turn: int = 0
+    """For a suspect: lower turns are delivered first. This is not stored either."""
     letter: LetterPlace | None = None
     """The dead letter by which a retry has opened it. That has its content if the record is deleted."""
     due_ms: int = 0

@@ -725,6 +725,16 @@ OF_SHARE_GROUPS = (
         reason="A share group is a queue, which leases single records. So a slow record holds up no others.",
     ),
     Difference(
+        name="lost-deliveries",
+        kind=Kind.BEHAVIOR,
+        files=("node/coordinators/queue/suspects.py",),
+        here="A delivery whose lock runs out, or whose member closes, uses up no attempt, so a record's delivery count "
+        "can exceed `share.delivery.count.limit`. Such records come in smaller and smaller groups, until "
+        "[one is found](docs/queues.md#jobs-that-kill-their-worker) that is lost alone.",
+        kafka="It archives every record that reaches the limit.",
+        reason="A record that kills its consumer must not take the rest of its poll along (ADR 104).",
+    ),
+    Difference(
         name="acknowledgements-count-singly",
         kind=Kind.BEHAVIOR,
         files=("node/listeners/kafka/shares/exchange.py",),

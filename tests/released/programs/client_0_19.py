@@ -8,7 +8,7 @@ from decimal import Decimal
 
 import grpc
 from cases import BOOTSTRAP, deliver, eventually, has, new_topic, raises, run, take
-from jobs import fail, new_queue, summary, worker
+from jobs import fail, is_not_lost, new_queue, summary, worker
 
 from penstock.client import (
     Admin,
@@ -187,8 +187,8 @@ async def case_without_a_dead_letter_topic_a_failed_job_is_kept(name):
 
     await new_queue(name, b"job", max_deliveries=1)
     async with worker(name) as consumer:
-        has(await consumer.process(handler), failed=1, retried=1)
-    has((await summary(name)).counts, open=1, dying=0, given_up=0)
+        has(await consumer.process(handler), failed=1)
+    await is_not_lost(name)
 
 
 async def case_a_skipped_job_counts_as_done(name):

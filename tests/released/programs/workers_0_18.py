@@ -6,7 +6,7 @@ import threading
 import time
 
 from cases import BOOTSTRAP, PATIENCE_S, eventually, has, raises, run, take
-from jobs import fail, new_queue, summary, worker
+from jobs import fail, is_not_lost, new_queue, summary, worker
 
 from penstock.client import Admin, Consumer, HandlerError, Retry, Stop
 
@@ -55,7 +55,7 @@ async def case_stop_keeps_a_job_without_a_dead_letter_topic(name):
     async with worker(name) as consumer:
         with raises(HandlerError):
             await consumer.process(fail, on_failure=Stop())
-    has((await summary(name)).counts, open=1, dying=0, given_up=0)
+    await is_not_lost(name)
 
 
 async def case_a_handler_has_25_seconds_after_stop(name):

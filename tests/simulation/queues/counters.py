@@ -1,5 +1,7 @@
 """Looks into coordinators: counters agree with entries, memory with the log, and a trimmed log with its history."""
 
+from collections import Counter
+
 from penstock.node.coordinators.queue.partition import CACHED_BYTES
 from penstock.node.coordinators.queue.reads import ReadKind
 from tests.violation import Violation
@@ -34,9 +36,11 @@ def check_counters(core):
         _agree("Counters", "dying", context.dying, sum(len(parcel.entries) for parcel in context.parcels))
         entries = [entry for one in partitions for entry in one.entries.values()]
         _agree("Counters", "by_letter", context.by_letter, {one.letter: one for one in entries if one.letter})
-        held = {one for one in entries if one.lease and one.is_suspect}
-        _agree("Counters", "the suspects that are held", set(context.suspects._held), held)
-        _agree("Counters", "their number", sum(one.count for one in context.suspects._holdings.values()), len(held))
+        leased, holdings = [one for one in entries if one.lease], context.suspects._holdings
+        jobs = {worker: one.jobs for worker, one in holdings.items()}
+        _agree("Counters", "the jobs of each worker", jobs, dict(Counter(one.lease.worker for one in leased)))
+        apart = {entry for one in holdings.values() for entry in one.apart}
+        _agree("Counters", "the suspects that are held", apart, apart & {one for one in leased if one.is_suspect})
         _agree("Counters", "ahead_bytes", context.ahead_bytes, sum(one.ahead_bytes for one in partitions))
     context, cached = core.context, sum(one.ahead_bytes + _bytes(one._contents.values()) for one in every)
     _agree("Counters", "the node's open_jobs", context.open_jobs, sum(len(one.entries) for one in every))
@@ -62,7 +66,7 @@ def _check_partition(partition):
     said = len(partition.leased), partition.dying, partition.put_back, partition.delayed, partition.ahead_bytes
     _agree("Counters", "(leased, dying, put_back, delayed, ahead_bytes)", said, counted)
     _agree("Counters", "what is cached and not open", partition._contents.keys() - partition.entries.keys(), set())
-    offered = {*partition._ready, *partition.suspects, *partition.lacking}
+    offered = {*partition._ready, *(place.offset for place in partition.suspects), *partition.lacking}
     forgotten = [entry.offset for entry in waiting if entry.offset not in offered and partition._may_give(entry)]
     _agree("Counters", "what may be given and is not offered", forgotten, [])
 
@@ -78,7 +82,7 @@ def check_awake(core):
             is_full = partition.is_full
             open_ones = [entry.offset for entry in partition.entries.values() if partition._may_give(entry)]
             cached = {offset for offset in open_ones if offset in partition._contents}
-            if cached.difference(partition.suspects) or (partition.ahead and not is_full):
+            if cached.difference(place.offset for place in partition.suspects) or (partition.ahead and not is_full):
                 raise Violation(f"Awake: a call waits, and partition {partition.index} has a job at hand")
             is_reading = reads._backlog_reads or reads._is_reading(partition, ReadKind.AHEAD) or reads._failed
             is_lacking = len(cached) < len(open_ones) and not partition.suspects  # these may fill the cache

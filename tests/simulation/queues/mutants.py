@@ -242,7 +242,7 @@ MUTANTS = [
         "any suspect is blamed",
         "53",
         "all suspects that a worker held in their last delivery are given up",
-        (Suspects, "on_lost", "together == 1", "True"),
+        (Suspects, "on_lost", "return False", "return is_last"),
         first_seed=2_116,
     ),
     _mutant(
