@@ -176,7 +176,7 @@ class JobLease:
     remaining_ms: int
     state: str = "leased"
     """One of "leased", "waiting", "delayed" (until `due_ms`), "blocked" by its key, "dying" while its dead letter is
-    written, or "oversized" if that is too large for its topic."""
+    written, "oversized" if that is too large for its topic, or "refused" if it has no room."""
     due_ms: int | None = None
 
 

@@ -23,11 +23,10 @@ from penstock.node.coordinators.queue.messages import (
     putting_back,
     unknown_queue,
 )
-from penstock.node.coordinators.queue.partition import STEP_CHANGES, QueuePartition
+from penstock.node.coordinators.queue.partition import STEP_CHANGES, CoordinatorContext, QueuePartition
 from penstock.node.coordinators.queue.queue import IDLE_MS, ParcelOrder, Queue, Reply, WorkerCall
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable, load_queue, write_changes
-from penstock.node.coordinators.queue.state import CoordinatorContext
 from penstock.node.partitions.cleanup.policy import EARLY_SHARE
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

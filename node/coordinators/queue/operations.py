@@ -20,10 +20,9 @@ from typing import Any, NamedTuple, TypeAlias
 from penstock.node.coordinators.queue.contents import key_hash
 from penstock.node.coordinators.queue.letters import LetterPlace
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, QueuePartition
+from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, Entry, QueuePartition, Total
 from penstock.node.coordinators.queue.queue import IDLE_MS, Queue, QueueTopic
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
-from penstock.node.coordinators.queue.state import Entry, Total
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_DELIVERIES, MAX_OPEN_JOBS, MAX_REASON_BYTES
@@ -47,7 +46,7 @@ A key is `(partition,)` or `(partition, offset)`. The key `()` has the dead-lett
 and so may have letters of any record.
 """
 ACTIONS = {
-    "drop": (QueuePartition.cancel, {"waiting", "delayed", "blocked", "leased", "oversized", "dead"}),
+    "drop": (QueuePartition.cancel, {"waiting", "delayed", "blocked", "leased", "oversized", "refused", "dead"}),
     "retry": (QueuePartition.hasten, {"delayed", "dead"}),
     "release": (QueuePartition.expire, {"leased"}),
 }

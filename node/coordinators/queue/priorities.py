@@ -11,9 +11,8 @@ from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 
 from penstock.node.coordinators.queue.messages import TopicPartition, WorkerRequest
-from penstock.node.coordinators.queue.partition import QueuePartition
+from penstock.node.coordinators.queue.partition import Delivery, QueueContext, QueuePartition
 from penstock.node.coordinators.queue.reads import ReadPlanner
-from penstock.node.coordinators.queue.state import Delivery, QueueContext
 from penstock.node.coordinators.queue.turns import Turns
 from penstock.protocol.limits import MAX_TAKEN_JOBS
 

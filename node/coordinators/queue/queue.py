@@ -24,10 +24,18 @@ from penstock.node.coordinators.queue.messages import (
     WorkerRequest,
     WorkerResponse,
 )
-from penstock.node.coordinators.queue.partition import LOG_START, STEP_CHANGES, QueuePartition
+from penstock.node.coordinators.queue.partition import (
+    LOG_START,
+    STEP_CHANGES,
+    CoordinatorContext,
+    Delivery,
+    Lease,
+    Parcel,
+    QueueContext,
+    QueuePartition,
+)
 from penstock.node.coordinators.queue.priorities import Priorities, Ranking
 from penstock.node.coordinators.queue.reads import ReadPlanner
-from penstock.node.coordinators.queue.state import CoordinatorContext, Delivery, Lease, Parcel, QueueContext
 from penstock.node.coordinators.queue.suspects import Place
 from penstock.node.coordinators.queue.turns import Turns
 from penstock.protocol.dead_letter_rules import is_default_of
@@ -681,7 +689,8 @@ class Queue:
         for key, selection in list(self._selections.items()):
             if not (selection.waiting or selection.watches) and now_ms - selection.used_ms >= IDLE_MS:
                 self._drop_selection(key)
-        for parcel, due_ms in list(self._refused.items()):
+        # Where room is scarce, only the letters of a partition's lowest jobs let its records go.
+        for parcel, due_ms in sorted(self._refused.items(), key=lambda row: _lowest_offset(row[0])):
             if parcel not in self.context.parcels:
                 del self._refused[parcel]
             elif due_ms <= now_ms:
@@ -735,6 +744,7 @@ class Queue:
             self.context.unsent[parcel] = None
             return
         parcel.is_oversized = error is not None and error.reason is Reason.RECORD_TOO_LARGE
+        parcel.lacks_room = error is not None and error.reason is Reason.STORE_FULL
         if parcel.is_oversized and len(parcel.entries) > 1:  # no repetition would fit either (rule 54)
             parcel.source.repack(parcel, singly=True)
             return
@@ -748,6 +758,10 @@ class Queue:
     def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
         self.dead_letter_error = error
         self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS
+
+
+def _lowest_offset(parcel: Parcel) -> int:
+    return min((entry.offset for entry in parcel.entries), default=0)
 
 
 def _first_place(partition: QueuePartition) -> list[Place]:

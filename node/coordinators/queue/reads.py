@@ -15,8 +15,7 @@ from typing import NamedTuple
 
 from penstock.node.coordinators.queue.contents import JobContent
 from penstock.node.coordinators.queue.letters import LetterPlace, content_in
-from penstock.node.coordinators.queue.partition import CACHED_BYTES, NO_EPOCH, QueuePartition
-from penstock.node.coordinators.queue.state import QueueContext
+from penstock.node.coordinators.queue.partition import CACHED_BYTES, NO_EPOCH, QueueContext, QueuePartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 

@@ -15,9 +15,8 @@ from typing import NamedTuple, TypeAlias
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.queue.letters import LetterPlace
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.partition import LOG_START, QueuePartition
+from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, Parcel, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
-from penstock.node.coordinators.queue.state import Entry, Lease, Parcel
 from penstock.raft.metadata.image import MetadataImage
 
 _Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, bool, str, TopicPartition | None]

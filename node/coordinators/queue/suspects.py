@@ -22,18 +22,27 @@ kept apart has survived, workers that begin afterwards are *trusted* with all, u
 Only the limits are stored.
 """
 
-from collections.abc import Container
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Container
+from typing import NamedTuple, Protocol
 
 from penstock.node.coordinators.queue.messages import WorkerRequest
-
-if TYPE_CHECKING:
-    from penstock.node.coordinators.queue.state import Entry, QueueContext
 
 FREE_DELIVERIES = 3
 """So many deliveries have no limit, since two deploys are likelier than a job that kills."""
 PARTS = 4
 """Suspects that were lost together are divided into so many groups."""
+
+
+class OpenJob(Protocol):
+    """What the search needs of a job. `partition.Entry` explains the fields."""
+
+    offset: int
+    deliveries: int
+    lost: int
+    is_suspect: bool
+    limit: int
+    is_accused: bool
+    turn: int
 
 
 class Place(NamedTuple):
@@ -45,7 +54,7 @@ class Place(NamedTuple):
     offset: int
 
 
-def place_of(entry: "Entry") -> Place:
+def place_of(entry: OpenJob) -> Place:
     """Return the place of a suspect among those that are kept apart."""
     return Place(entry.turn, -entry.lost, entry.offset)
 
@@ -67,7 +76,7 @@ class _Holding:
 
     def __init__(self) -> None:
         self.jobs = 0
-        self.apart: dict[Entry, bool] = {}
+        self.apart: dict[OpenJob, bool] = {}
         """The suspects that are kept apart, and whether each is in its last delivery."""
         self.last = 0  # how many of them are
         self.limits: dict[int, int] = {}  # how many of them have each limit
@@ -79,18 +88,18 @@ class _Holding:
 class Suspects:
     """What each worker of one queue holds, and which suspects it may get."""
 
-    def __init__(self, queue: "QueueContext") -> None:
-        self._queue = queue
+    def __init__(self, max_deliveries: Callable[[], int]) -> None:
+        self._max_deliveries = max_deliveries
         self._holdings: dict[str, _Holding] = {}
         self._losses = 0
         self._has_survivor = False
         self._trusted: set[str] = set()
 
-    def is_last(self, entry: "Entry") -> bool:
+    def is_last(self, entry: OpenJob) -> bool:
         """Whether a waiting job has had all deliveries but one, or more."""
-        return entry.deliveries + entry.lost + 1 >= self._queue.info.settings.max_deliveries
+        return entry.deliveries + entry.lost + 1 >= self._max_deliveries()
 
-    def is_kept_apart(self, entry: "Entry") -> bool:
+    def is_kept_apart(self, entry: OpenJob) -> bool:
         """Whether a waiting job is given only as `admits` says."""
         return entry.is_suspect and (entry.limit > 0 or self.is_last(entry))
 
@@ -105,7 +114,7 @@ class Suspects:
         """Forget the workers that have left."""
         self._trusted = {worker for worker in self._trusted if worker in workers}
 
-    def admits(self, request: WorkerRequest, entry: "Entry") -> bool:
+    def admits(self, request: WorkerRequest, entry: OpenJob) -> bool:
         """Whether a call may have a job that is kept apart, beside those that its worker holds."""
         holding = self._holdings.get(request.worker)
         if holding is None or not holding.apart:
@@ -126,18 +135,18 @@ class Suspects:
 
     # ---- leases
 
-    def hold(self, entry: "Entry", worker: str) -> None:
+    def hold(self, entry: OpenJob, worker: str) -> None:
         """A job is leased, and this delivery is counted."""
         holding = self._holdings.get(worker) or self._holdings.setdefault(worker, _Holding())
         holding.jobs += 1
         if not entry.is_suspect:
             return
-        is_last = entry.deliveries + entry.lost >= self._queue.info.settings.max_deliveries
+        is_last = entry.deliveries + entry.lost >= self._max_deliveries()
         if is_last or entry.limit:
             holding.apart[entry], holding.last, holding.loss = is_last, holding.last + is_last, None
             holding.limits[entry.limit] = holding.limits.get(entry.limit, 0) + 1
 
-    def release(self, entry: "Entry", worker: str) -> None:
+    def release(self, entry: OpenJob, worker: str) -> None:
         """The lease of a job ends, however that came about."""
         holding = self._holdings[worker]
         holding.jobs -= 1
@@ -146,24 +155,24 @@ class Suspects:
         elif entry.is_suspect:
             self._remove(entry, holding)
 
-    def _remove(self, entry: "Entry", holding: _Holding) -> None:
+    def _remove(self, entry: OpenJob, holding: _Holding) -> None:
         if entry in holding.apart:
             holding.last -= holding.apart.pop(entry)
             holding.is_at_risk &= bool(holding.apart)
             if others := holding.limits.pop(entry.limit) - 1:
                 holding.limits[entry.limit] = others
 
-    def on_survived(self, entry: "Entry", worker: str) -> None:
+    def on_survived(self, entry: OpenJob, worker: str) -> None:
         """A worker says what became of a suspect, so that has not killed it."""
         holding = self._holdings[worker]
         self._has_survivor |= entry in holding.apart
         self._remove(entry, holding)
         entry.is_suspect, entry.is_accused, entry.limit, entry.turn = False, False, 0, 0
 
-    def on_lost(self, entry: "Entry", worker: str) -> bool:
+    def on_lost(self, entry: OpenJob, worker: str) -> bool:
         """The delivery of a leased job is lost. Return whether the job is to be given up."""
         self._has_survivor, self._trusted = False, set()
-        most = self._queue.info.settings.max_deliveries
+        most = self._max_deliveries()
         if most == 1:  # such a queue promises that no job runs twice
             return True
         holding = self._holdings[worker]

@@ -4,8 +4,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from penstock.node.coordinators.queue.partition import QueuePartition
-from penstock.node.coordinators.queue.state import Delivery
+from penstock.node.coordinators.queue.partition import Delivery, QueuePartition
 
 _GIVE_AGAIN = partial(QueuePartition.give_ready, least_deliveries=1)
 

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
+from penstock.node.coordinators.queue.partition import MAX_DYING, Total
 from penstock.node.coordinators.queue.queue import Queue
-from penstock.node.coordinators.queue.state import MAX_DYING, Total
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable

@@ -1167,7 +1167,9 @@ class JobLease(_message.Message):
     worker: _builtins.str
     deliveries: _builtins.int
     state: _builtins.str
-    """waiting, delayed, blocked (by its key), leased, dying, or oversized (dying, and its letter is too large)"""
+    """waiting, delayed, blocked (by its key), leased, or dying. A dying job is oversized if its letter is too large, and
+    refused if that has no room.
+    """
     due_ms: _builtins.int
     """if it is delayed"""
     @_builtins.property

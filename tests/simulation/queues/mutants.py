@@ -6,9 +6,8 @@ from penstock.node.coordinators.queue import core, operations, records
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.messages import DONE, EXTEND, GONE, WorkerResponse
-from penstock.node.coordinators.queue.partition import QueuePartition
+from penstock.node.coordinators.queue.partition import CoordinatorContext, QueueContext, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
-from penstock.node.coordinators.queue.state import CoordinatorContext, QueueContext
 from penstock.node.coordinators.queue.suspects import Suspects
 from penstock.node.requests.queues import leader_reads
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED

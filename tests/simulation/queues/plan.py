@@ -16,7 +16,6 @@ from penstock.node.coordinators.queue import (
     reader,
     reads,
     records,
-    state,
 )
 from tests.simulation.cluster.plan import Action
 from tests.simulation.queues.audit import JOB_BYTES
@@ -65,7 +64,7 @@ LIMITS = {
     (core, "RESTATE_FACTOR"): (1,),
     (core, "RESTATED_ENTRIES"): (1, 4),
     (partition, "PARCEL_RECORDS"): (1, 2),
-    (state, "MAX_DYING"): (2,),
+    (partition, "MAX_DYING"): (2,),
     (queue, "SENDING_PARCELS"): (1,),
     (queue, "IDLE_SELECTIONS"): (1,),
     (queue, "IDLE_MS"): (300, 1_000),
@@ -91,7 +90,7 @@ def in_small(seed):
     rng = random.Random(f"{seed} queue limits")
     values = {place: rng.choice(small) for place, small in LIMITS.items() if rng.random() < 0.5}
     values |= dict.fromkeys(((one, "STEP_CHANGES") for one in (core, queue, partition)), rng.choice((1, 4, 5_000)))
-    values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (state, "SOON_MS"): rng.choice((0, 600_000))}
+    values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (partition, "SOON_MS"): rng.choice((0, 600_000))}
     values[operations, "STATE_PAGE_JOBS"] = rng.choice((2, 5))
     values[letter_counts, "RANGE_OFFSETS"] = 3
     values[partition, "LISTED_OFFSETS"] = rng.choice((2, 100))

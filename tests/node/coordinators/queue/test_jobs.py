@@ -8,9 +8,9 @@ import pytest
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK
 from penstock.node.coordinators.queue.operations import JobPosition
+from penstock.node.coordinators.queue.partition import Total
 from penstock.node.coordinators.queue.queue import PARCEL_PAUSE_MS, Queue
 from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResult
-from penstock.node.coordinators.queue.state import Total
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
@@ -173,6 +173,22 @@ def test_jobs_that_were_opened_to_reach_another_take_turns_and_repeats_go_first(
     last = next(taken for taken in reversed(answers) if taken.jobs[0].partition == 0)
     stand.settle(last, AGAIN)
     assert [job.deliveries for _ in range(2) for job in stand.take(5).jobs] == [2] * 10
+
+
+def test_letters_without_room_go_lowest_first_and_their_jobs_can_be_dropped():
+    stand = Stand(3, dead_letter_topic="dead")
+    taken = stand.take()
+    for offsets in ([2], [0, 1]):
+        stand.settle(taken, GIVE_UP, offsets)
+    orders, stand.parcels = stand.parcels, []
+    for order in orders:
+        stand.core.on_parcel(order, PenstockError(Reason.STORE_FULL, ""))
+    assert change(stand, "drop", 0) == [("refused", True)]
+    stand.wait(PARCEL_PAUSE_MS)
+    assert [[job.offset for job in order.jobs] for order in stand.parcels] == [[1], [2]]
+    assert stand.parcels[0].parcel is orders[1].parcel
+    assert change(stand, "drop", 2) == [("refused", True)]
+    assert [*stand.partition.entries] == [1]
 
 
 def test_rule_54_a_parcel_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped():

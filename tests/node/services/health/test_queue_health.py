@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
-from penstock.node.coordinators.queue.state import MAX_DYING
+from penstock.node.coordinators.queue.partition import MAX_DYING
 from penstock.node.process.scheduling import TURN_ITEMS
 from penstock.node.services.health.queue_health import (
     NAMED_QUEUES,
