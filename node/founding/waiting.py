@@ -11,6 +11,7 @@ from penstock.node.founding.disk import format_aside, stage_of
 from penstock.node.founding.peers import NoAnswerError, answering, ask
 from penstock.node.network.tls.credentials import CertificateFileError, InterNodeTls
 from penstock.node.process.log_output import configure_logging
+from penstock.node.process.threads import Work, in_thread
 from penstock.node.services.rpc.server import ListenError
 from penstock.node.settings.config import ConfigError, Endpoint, NodeConfig, load
 from penstock.raft.addressee import NodeAddressee
@@ -73,7 +74,7 @@ async def _take_steps(
             if step in {Step.FOUND, Step.JOIN}:
                 is_founder = step is Step.FOUND
                 _log.info("no node has started: founding a cluster" if is_founder else "a cluster exists: joining it")
-                await asyncio.to_thread(format_aside, config.data_dir, partial(format_folder, is_founder))
+                await in_thread(Work.STORE_FILES, format_aside, config.data_dir, partial(format_folder, is_founder))
             if step in {Step.JOIN, Step.START}:
                 return
             if step is Step.WAIT:

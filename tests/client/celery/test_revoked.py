@@ -131,9 +131,10 @@ def test_another_record_is_no_revocation(value: bytes | None) -> None:
         (999, [], False),
         (1_000, [], True),
         (0, ["is_lost"], True),
-        (1_000, ["is_last"], False),
-        (1_000, ["is_lost", "is_last"], True),
-        (0, ["is_settled", "is_last"], True),
+        (1_000, ["is_last"], True),
+        (1_000, ["is_only"], False),
+        (1_000, ["is_lost", "is_only"], True),
+        (0, ["is_settled", "is_only"], True),
     ],
 )
 def test_a_lease_is_over_if_the_job_may_be_gone(now_ms: int, flags: list[str], expected: bool) -> None:
