@@ -203,13 +203,6 @@ def _check_settings(config: Path) -> None:
         typer.echo(
             f"/metrics at {node.metrics_listen} needs a user who may DESCRIBE the cluster: give Prometheus a token"
         )
-    if node.access.mode != "off" and node.access.mixes_names:
-        administrators = " or is an administrator" * node.takes_certificates
-        typer.echo(
-            f"a JSON Web Token is refused if its user has a password or a token here{administrators} (see `penstock "
-            "user list`), and makes tokens only with ALTER on the cluster. If the provider's users are the cluster's "
-            'own, set security.jwt.user_prefix = ""'
-        )
 
 
 async def _run(config: "NodeConfig") -> None:

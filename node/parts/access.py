@@ -23,7 +23,7 @@ from penstock.node.guard.access.interceptor import AccessInterceptor, Authentica
 from penstock.node.guard.access.leases import AccessLeases
 from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.guard.access.token_uses import TokenUseTable
-from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier, is_taken
+from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
@@ -86,7 +86,6 @@ class AccessControlSubsystem(Subsystem):
             is_current=membership.is_current,
             enforces=settings.mode == "on",
             requires_login=settings.require_login,
-            is_taken=self._is_taken,
         )
         self.token_uses = TokenUseTable(wall_ms)
         self.service_logins = ServiceLoginTable(self.authorizer, wall_ms)
@@ -96,12 +95,7 @@ class AccessControlSubsystem(Subsystem):
             self.token_uses.merge(saved.token_uses)
             self.service_logins.merge(saved.service_logins)
         self.authenticator = Authenticator(
-            lambda: view.image.access,
-            names_by(settings.certificate_names),
-            wall_ms,
-            web_tokens,
-            self.token_uses.note,
-            is_taken=self._is_taken,
+            lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens, self.token_uses.note
         )
         self.leases = AccessLeases(self.authorizer, wall_ms)
         if self.authorizer.enforces:
@@ -112,9 +106,6 @@ class AccessControlSubsystem(Subsystem):
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, membership.client, cluster.others)
         self.copies = AccessCopyService(view, self.changes, self.authorizer, self.audit)
-
-    def _is_taken(self, name: str) -> bool:
-        return is_taken(self._node.config, self._view.image.access, name)
 
     def interceptors(self, *after_login: grpc.aio.ServerInterceptor) -> tuple[grpc.aio.ServerInterceptor, ...]:
         """Return the interceptors that guard the public gRPC API, with these between the login and the rights."""
@@ -165,7 +156,7 @@ class AccessControlSubsystem(Subsystem):
 
     def service(self, reader: MetadataReader) -> AccessService:
         """Return the service for users and ACLs."""
-        return AccessService(reader, self.changes, self.authorizer, self._wall, self._node.config.access)
+        return AccessService(reader, self.changes, self.authorizer, self._wall)
 
     def add_services(self, services: ServiceRegistry) -> None:
         """Add the services for users, ACLs and quotas."""
@@ -177,8 +168,8 @@ class AccessControlSubsystem(Subsystem):
         """See Subsystem."""
         node_id = self._node.config.node_id
         yield from of_audit_log(node_id, self.audit.failure)
-        may_make_tokens = self.authorizer.enforces and self._node.config.access.web_tokens_make_tokens
-        yield from of_web_tokens(node_id, may_make_tokens=may_make_tokens)
+        takes_web_tokens = self.authorizer.enforces and self._node.config.access.web_tokens is not None
+        yield from of_web_tokens(node_id, may_make_tokens=takes_web_tokens and not self.authorizer.requires_login)
 
     def tasks(self) -> Iterable[Coroutine[None, None, None]]:
         """See Subsystem."""

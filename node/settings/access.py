@@ -87,8 +87,8 @@ class WebTokenSettings:
     """The claim with the user's name."""
     audience_claim: str = "aud"
     """The claim that must be or contain `audience`."""
-    user_prefix: str | None = None
-    """A prefix for the names of these users. With "", they are the cluster's own. None: the file does not say."""
+    user_prefix: str = ""
+    """A prefix for the names of these users. With "", they are the cluster's own. A node's file must say which."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,16 +109,6 @@ class AccessSettings:
     """The settings for JSON Web Tokens, or None if they are not accepted."""
     require_login: bool = False
     """Whether callers without credentials are refused, whatever the ACLs allow."""
-
-    @property
-    def mixes_names(self) -> bool:
-        """Whether a JSON Web Token can have the name of one of the cluster's own users by accident."""
-        return self.web_tokens is not None and self.web_tokens.user_prefix is None
-
-    @property
-    def web_tokens_make_tokens(self) -> bool:
-        """Whether a JSON Web Token may make a token for its user. With mixed names, that would lock the user out."""
-        return self.web_tokens is not None and not (self.require_login or self.mixes_names)
 
 
 def read_settings(
@@ -168,4 +158,10 @@ def _web_tokens(table: Mapping[str, Any], problem: Callable[[str, str], Exceptio
     for key in required:
         if key not in table:
             raise problem(f"security.jwt.{key}", "is required and missing")
+    if "user_prefix" not in table:
+        raise problem(
+            "security.jwt.user_prefix",
+            'is required. With a prefix such as "sso:", the provider\'s alice is the user sso:alice, who needs ACLs of '
+            'her own. With "", she is this cluster\'s alice and has all her rights, also those of an administrator',
+        )
     return WebTokenSettings(**{**table, "keys": folder / table["keys"]})

@@ -264,11 +264,6 @@ class NodeConfig:
         return self.tls is not None and self.tls.requires_certificate(is_grpc=key.endswith(".client"))
 
     @property
-    def takes_certificates(self) -> bool:
-        """Whether users can log in by a certificate."""
-        return self.tls is not None and self.tls.client_ca is not None
-
-    @property
     def guards_metrics(self) -> bool:
         """Whether `/metrics` is only for users who may describe the cluster. It names the topics of all users."""
         if self.access.mode == "off" or self.metrics_listen is None:

@@ -28,8 +28,8 @@ class Provider:
 
     @property
     def settings(self) -> dict[str, str]:
-        """The settings of a node in its section `security`."""
-        return {"jwt.keys": str(self.path), "jwt.issuer": ISSUER, "jwt.audience": AUDIENCE}
+        """The settings of a node in its section `security`. The provider's users are the cluster's own."""
+        return {"jwt.keys": str(self.path), "jwt.issuer": ISSUER, "jwt.audience": AUDIENCE, "jwt.user_prefix": ""}
 
     def add_key(self) -> None:
         """Sign with a new key from now on. The former ones stay in the file."""

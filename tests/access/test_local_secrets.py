@@ -12,10 +12,8 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.first_administrator import name_administrator
-from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as pb
 from tests.access.callers import Caller
-from tests.access.passwords import password
 from tests.access.provider import Provider
 from tests.access.token_files import mode_of_token
 from tests.commands import penstockd
@@ -35,7 +33,7 @@ def provider(tmp_path_factory: pytest.TempPathFactory) -> Provider:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, provider: Provider) -> Iterator[DevCluster]:
     ports = free_ports(4)
-    plan = make_plan(ports[:2], security={"access_control": "on", **provider.settings})
+    plan = make_plan(ports[:2], security={"access_control": "on", **provider.settings, "jwt.user_prefix": "sso:"})
     cluster = formatted(tmp_path_factory.mktemp("node"), plan.with_schemas(ports[2:3]).with_metrics(ports[3:]))
     (cluster.home / "token").write_text(name_administrator(cluster.data_dir(1), "alice", 0, None))
     with running(cluster):
@@ -63,26 +61,20 @@ def test_the_registry_and_the_metrics_answer_only_to_the_nodes_names(cluster, al
     assert found == [status, status, 200]
 
 
-def test_a_web_token_is_not_the_user_who_has_a_token_or_password_here(alice: Caller, provider: Provider) -> None:
-    alice.call(alice.access.AlterUser, pb.AlterUserRequest(name="bob", passwords=[password("secret")]))
-    for name in ("alice", "bob"):
-        namesake = Caller(alice.channel, provider.issue(name))
-        assert namesake.refusal(namesake.access.GetIdentity, WHO) is Reason.UNAUTHENTICATED
-
-
-def test_a_user_of_the_provider_alone_has_its_rights_and_cannot_lock_itself_out(alice: Caller, provider) -> None:
+def test_a_user_of_the_provider_is_not_its_namesake_and_may_make_a_token(alice: Caller, provider: Provider) -> None:
     alice.call(alice.access.AlterUser, pb.AlterUserRequest(name="carol", administrator=True))
-    carol, dave = (Caller(alice.channel, provider.issue(name)) for name in ("carol", "dave"))
-    assert carol.call(carol.access.GetIdentity, WHO).administrator
-    assert dave.refusal(dave.access.CreateToken, pb.CreateTokenRequest()) is Reason.ACCESS_DENIED
-    assert dave.call(dave.access.GetIdentity, WHO).user == "dave"
+    for name in ("alice", "carol"):  # with a token here, and without
+        namesake = Caller(alice.channel, provider.issue(name))
+        namesake.call(namesake.access.CreateToken, pb.CreateTokenRequest())
+        identity = namesake.call(namesake.access.GetIdentity, WHO)
+        assert (identity.user, identity.administrator) == (f"sso:{name}", False)
 
 
 def test_a_dry_run_beside_the_running_node(cluster: DevCluster, tmp_path: Path) -> None:
     config = cluster.node_dir(1) / "node.toml"
     done = penstockd("start", "--config", config, "--dry-run")
     assert done.code == 0
-    assert "node 1 accepts these settings\na JSON Web Token is refused if" in done.out
+    assert "node 1 accepts these settings" in done.out
 
     node, opened = cluster.plan.nodes[0], tmp_path / "node.toml"
     opened.write_text(config.read_text().replace(f'"{node.client}"', '"192.0.2.1:9091"').replace('"on"', '"report"'))

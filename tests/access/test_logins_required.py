@@ -44,7 +44,7 @@ DESCRIBE = topic_service_pb2.DescribeTopicRequest(name="customers")
 def node(folder: Path, provider: Provider, *, require_login: bool) -> Iterator[DevCluster]:
     """Run a node with all ports, and the topic `customers`. gRPC clients show certificates."""
     ports = free_ports(6)
-    security = {"require_login": require_login, "jwt.user_prefix": "", **provider.settings}
+    security = {"require_login": require_login, **provider.settings}
     plan = make_plan(ports[:2], secure=True, security=security)
     plan = plan.with_schemas(ports[2:3]).with_console(ports[3:4]).with_metrics(ports[4:5])
     cluster = formatted(folder, replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[5]),)))

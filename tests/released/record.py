@@ -76,6 +76,7 @@ keys = "provider-keys.json"
 issuer = "https://login.example.com"
 audience = "penstock"
 user_claim = "sub"
+user_prefix = "sso:"
 [security.tls]
 certificate = "node.pem"
 key = "node-key.pem"

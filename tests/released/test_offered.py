@@ -41,8 +41,11 @@ def test_every_message_field_and_call_is_there(release: str) -> None:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_every_setting_of_a_node_is_taken(release: str) -> None:
-    file = RECORDED / release / "node.toml"
+def test_every_setting_of_a_node_is_taken(release: str, tmp_path: Path) -> None:
+    file, text = tmp_path / "node.toml", (RECORDED / release / "node.toml").read_text()
+    if "user_prefix" not in text:  # the changelog's step for 0.22
+        text = text.replace("[security.jwt]\n", '[security.jwt]\nuser_prefix = ""\n')
+    file.write_text(text)
     config = load(file)
     assert config.rack == "a"
     assert config.limits == NodeLimits(**tomllib.loads(file.read_text())["limits"])

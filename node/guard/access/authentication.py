@@ -44,13 +44,10 @@ class Authenticator:
         wall_ms: Callable[[], int],
         web_tokens: JwtVerifier | None = None,
         on_token: Callable[[str], None] = lambda _: None,
-        *,
-        is_taken: Callable[[str], bool] = lambda _: False,
     ) -> None:
         """`name_of` returns the user's name for the subject of a certificate, or None. See certificate_names.
 
         `on_token` gets the id of each of the cluster's own tokens that is shown with its secret, even after its end.
-        `is_taken` says whether a name belongs to a user of the cluster, so that no JSON Web Token may have it.
         """
         self._table = table
         self._name_of = name_of
@@ -58,7 +55,6 @@ class Authenticator:
         self._passwords = PasswordVerifier()
         self._web_tokens = web_tokens
         self._on_token = on_token
-        self._is_taken = is_taken
 
     async def identify(self, host: str, authorization: str, subject: str | None) -> CallerIdentity:
         """Identify the caller by its Authorization header, or by its certificate if the header is ""."""
@@ -99,7 +95,7 @@ class Authenticator:
         if len(text) > MAX_TOKEN:
             raise _refused(f"the token has {len(text):,} characters; a token has at most {MAX_TOKEN:,}")
         if self._web_tokens is not None and not text.startswith(PREFIX):
-            return self._by_web_token(self._web_tokens, host, text)
+            return self._web_tokens.identify(text, host)
         if text.startswith(WEB_TOKEN_START):
             raise _refused("the token is not valid: it is a JSON Web Token, and this node has no security.jwt")
         identity = identity_by_token(self._table(), text, host)
@@ -107,15 +103,6 @@ class Authenticator:
             self._on_token(identity.token_id)
         if identity is None or 0 < identity.expires_ms <= self._wall_ms():
             raise _refused("the token is not valid: it does not exist, was revoked, or has expired")
-        return identity
-
-    def _by_web_token(self, verifier: JwtVerifier, host: str, text: str) -> CallerIdentity:
-        identity = verifier.identify(text, host)
-        if self._is_taken(identity.user):
-            raise _refused(
-                f"the JSON Web Token names {identity.user!r}, who is a user of this cluster: set "
-                'security.jwt.user_prefix to keep the two apart, or to "" if they are the same'
-            )
         return identity
 
     async def by_password(self, host: str, user: str, password: str) -> CallerIdentity:

@@ -40,11 +40,10 @@ class Authorizer:
     """The node's evaluator of ACLs, with a cache of its decisions. Loop thread only.
 
     `administrators` may do everything. If `enforces` is False, denials are only logged. With
-    `requires_login`, no ACL admits a caller without a login. `is_taken` says whether a name belongs to a user of the
-    cluster, so that no JSON Web Token may have it.
+    `requires_login`, no ACL admits a caller without a login.
     """
 
-    def __init__(  # noqa: PLR0913  the last ones are options
+    def __init__(
         self,
         table: Callable[[], AccessControlImage],
         administrators: Iterable[str],
@@ -53,14 +52,12 @@ class Authorizer:
         is_current: Callable[[], bool],
         enforces: bool = True,
         requires_login: bool = False,
-        is_taken: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._read_table = table
         self.administrators = frozenset(administrators)
         self._refusals = refusals
         self.enforces = enforces
         self.requires_login = requires_login
-        self._is_taken = is_taken
         self.is_current = is_current  # False while the node starts or is cut off
         self._table = NO_ACCESS_TABLE
         self._answers: dict[tuple[str, str, str, int, int, str], bool] = {}
@@ -139,12 +136,7 @@ class Authorizer:
             self._callers.clear()
 
     def is_revoked(self, identity: CallerIdentity) -> bool:
-        """Whether the token or password with which the caller once authenticated has been removed since.
-
-        A JSON Web Token ends when a user of the cluster takes its name.
-        """
-        if identity.method == "jwt":
-            return self._is_taken(identity.user)
+        """Whether the token or password with which the caller once authenticated has been removed since."""
         if identity.method not in {"token", "password"}:
             return False
         user_info = self.table.users.get(identity.user)

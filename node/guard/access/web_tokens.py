@@ -21,11 +21,9 @@ from cryptography.exceptions import UnsupportedAlgorithm
 
 from penstock.node.guard.access.identity import CallerIdentity, CredentialsError
 from penstock.node.settings.access import WebTokenSettings
-from penstock.node.settings.config import NodeConfig
 from penstock.protocol.limits import MAX_USER_NAME
 from penstock.protocol.printable import printable
 from penstock.protocol.text_files import FileError, read_text
-from penstock.raft.metadata.access import AccessControlImage
 
 _log = logging.getLogger("penstock.node.guard.access.web_tokens")
 
@@ -150,7 +148,7 @@ class JwtVerifier:
         if not isinstance(name, str) or not 0 < len(name) <= MAX_USER_NAME or not name.isprintable():
             text = "the JSON Web Token names no user"
             raise CredentialsError(f"{text}: {_claim(claims, settings.user_claim)}", text)
-        return (settings.user_prefix or "") + name, (int(claims["exp"]) + LEEWAY_S) * 1000
+        return settings.user_prefix + name, (int(claims["exp"]) + LEEWAY_S) * 1000
 
     def _claims(self, text: str) -> dict[str, Any]:
         """Return the claims of a token whose signature is right. None of them is checked."""
@@ -201,20 +199,6 @@ class JwtVerifier:
         except OSError:
             return ()
         return stat.st_mtime_ns, stat.st_size, stat.st_ino
-
-
-def is_taken(config: NodeConfig, table: AccessControlImage, name: str) -> bool:
-    """Return whether a name may be that of a user who logs in another way, and `user_prefix` does not settle it.
-
-    The cluster does not know who has a certificate. So if it takes certificates, each administrator may have one.
-    """
-    if not config.access.mixes_names:
-        return False
-    user = table.users.get(name)
-    if user is not None and (user.scram or user.tokens):
-        return True
-    is_administrator = name in config.access.administrators or (user is not None and user.administrator)
-    return is_administrator and config.takes_certificates
 
 
 def _check_parties(claims: Mapping[str, Any], settings: WebTokenSettings) -> None:

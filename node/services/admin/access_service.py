@@ -24,7 +24,6 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import MAX_PAGE, page
 from penstock.node.services.rpc.status import Context
-from penstock.node.settings.access import AccessSettings
 from penstock.protocol.count_limits import excess
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_ACL_CHANGES, MAX_USER_NAME, MAX_USER_TOKENS
@@ -49,13 +48,11 @@ class AccessService(services.AccessServiceServicer):
         changes: AccessChangeSubmitter,
         authorizer: Authorizer,
         wall: RetentionClock,
-        settings: AccessSettings,
     ) -> None:
         self._reader = reader
         self._changes = changes
         self._authorizer = authorizer
         self._wall = wall
-        self._settings = settings
 
     @property
     def _version(self) -> int:
@@ -218,15 +215,15 @@ class AccessService(services.AccessServiceServicer):
     def _caller(self, own_token: str | None = None) -> str:
         """Return the caller's name, to make a token of its own user, or to revoke `own_token`.
 
-        A caller with a token may revoke that token, but not create others: they could outlive it. Whether a JSON Web
-        Token may create them depends on the node's settings.
+        A caller with a token may revoke that token, but not create others: they could outlive it. A JSON Web Token may create
+        them only without `require_login`.
         """
         permissions = PERMISSIONS.get()
         identity = permissions.identity
         if not identity.is_known:
             raise PenstockError(Reason.INVALID_ARGUMENT, "say which user: the caller has not said who it is")
         if identity.method == "jwt":
-            needs_right = own_token is not None or not self._settings.web_tokens_make_tokens
+            needs_right = own_token is not None or self._authorizer.requires_login
         else:
             needs_right = identity.method == "token" and identity.token_id != own_token
         if needs_right:

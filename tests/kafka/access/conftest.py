@@ -21,7 +21,7 @@ def provider(tmp_path_factory: pytest.TempPathFactory) -> Provider:
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory, provider: Provider) -> Iterator[DevCluster]:
     """One node that enforces access rights. The provider's users are its own."""
-    with secured_node(tmp_path_factory.mktemp("secured"), **provider.settings, **{"jwt.user_prefix": ""}) as cluster:
+    with secured_node(tmp_path_factory.mktemp("secured"), **provider.settings) as cluster:
         yield cluster
 
 

@@ -8,7 +8,7 @@ from penstock.node.settings.access import WebTokenSettings, read_settings
 
 pytestmark = pytest.mark.long
 
-JWT = {"keys": "keys.json", "issuer": "https://login.example", "audience": "penstock"}
+JWT = {"keys": "keys.json", "issuer": "https://login.example", "audience": "penstock", "user_prefix": ""}
 
 
 class ProblemError(Exception):
@@ -34,6 +34,7 @@ def test_what_is_set() -> None:
         ({"sasl_mechanisms": [5]}, "security.sasl_mechanisms 5 is not one of"),
         ({"jwt": {**JWT, "key": "x"}}, "security.jwt.key no such setting; known here: keys"),
         ({"jwt": {**JWT, "issuer": ""}}, "security.jwt.issuer must be a string that is not empty"),
+        ({"jwt": {"keys": "x", "issuer": "y", "audience": "z"}}, "security.jwt.user_prefix is required. With a prefix"),
         ({"jwt": {"keys": "x", "issuer": "y"}}, "security.jwt.audience is required"),
     ],
 )
