@@ -16,7 +16,7 @@ from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
 from penstock.client.admin.wildcards import wildcard_admits_all
 from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text, kept_note
-from penstock.client.copying.denials import concerns, lacking_denials
+from penstock.client.copying.denials import concerns, lacking_denials, with_inherited
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.topics import TopicAction, TopicPlan, TopicSelection
@@ -240,8 +240,8 @@ class DenialAdder:
     async def _cover(self, names: Mapping[str, str]) -> None:
         found, _ = await self._source.acls()
         denials = [one for acl in found if acl.denies and not _problem(acl) for one in _for_certificates(acl)]
-        existing = await self._target.list_acls() if any(spelled_out(denials, names)) else []
-        lacking = [acl for name, here in names.items() for acl in lacking_denials(denials, name, existing, here)]
+        existing = await self._target.list_acls() if lacking_denials(denials, (), names.items()) else []
+        lacking = lacking_denials(denials, existing, names.items())
         _check_room(existing, lacking)
         await _add(self._target, lacking)
         for acl in lacking:
@@ -295,7 +295,7 @@ def plan_acls(
     """
     unmirrored_topics = set(present) - set(names.values())
     later = replace(later, left_out={*later.left_out, *unmirrored_topics})
-    source, renaming = sorted(set(found), key=astuple), TopicRenaming(names, later)
+    source, renaming = sorted(set(with_inherited(found, names)), key=astuple), TopicRenaming(names, later)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
     # `allowing`, `denying` and `copied` map each ACL of the source to its translations.
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
@@ -340,7 +340,7 @@ def plan_acls(
 def plan_new_topics(found: Iterable[Acl], names: Mapping[str, str], known: Iterable[Acl]) -> AclPlan:
     """Return ACLs that name these topics, and concern no other. What one of the `known` ACLs says is left out."""
     said = set(spelled_out(known, set(names.values())))
-    plan = plan_acls(spelled_out(found, names), names)
+    plan = plan_acls(spelled_out(with_inherited(found, names), names), names)
     return plan._replace(acls=[acl for acl in plan.acls if acl not in said])
 
 

@@ -7,9 +7,10 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from penstock.client.admin.access import Acl, UserDescription
+from penstock.client.backup.plans.acl_text import acl_command_line
 from penstock.client.mirror.rights import ANY, OTHER, LackedRight, MirrorScope, RightsComparison, SiteAccess
 from penstock.protocol.limits import MAX_COMPARISON_CHARACTERS
-from penstock.protocol.printable import command_line, shell_word
+from penstock.protocol.printable import command_line
 from penstock.v1 import mirror_service_pb2 as pb
 
 NAMED = 10
@@ -163,7 +164,8 @@ class SwitchJudge:
         if self._needs_copy:
             yield remedy
         if self._denials:
-            yield f"unless the denial is meant, remove it here: `{_removal(next(iter(self._denials)))}`"
+            removal = acl_command_line("remove", next(iter(self._denials)))
+            yield f"unless the denial is meant, remove it here: `{removal}`"
 
     def _password_notes(self) -> Iterator[str]:
         if self._own_passwords:
@@ -211,14 +213,6 @@ def _right_text(right: LackedRight) -> str:
     return f"{'is denied' if right.denial else 'lacks'} {what} here" + (
         "" if right.host == ANY else f" from {right.host}"
     )
-
-
-def _removal(acl: Acl) -> str:
-    resource = f"{acl.resource_type.replace('_', '-')}:{acl.resource_name}{ANY * acl.prefixed}"
-    options = f"--deny --{acl.operation.replace('_', '-')} "
-    options += "cluster" if acl.resource_type == "cluster" else shell_word(resource)
-    options += "" if acl.host == ANY else f" --host {shell_word(acl.host)}"
-    return command_line("penstock acl remove", acl.principal, options=options)
 
 
 def _some(users: Sequence[str]) -> str:

@@ -1,8 +1,11 @@
 """A topic that is made from another one under a new name denies what that one denies, before it has a record."""
 
+import re
+import shlex
+
 import pytest
 
-from penstock.client import Acl, Admin, blocking
+from penstock.client import AccessDeniedError, Acl, AclFilter, Admin, blocking
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
@@ -62,16 +65,43 @@ def test_topic_copy(shell, admin, topic):
     assert not denials_of(admin, f"{topic}-12"), "the prefix covers that name already"
 
 
+def test_a_copy_of_dead_letters_denies_what_their_origin_does(shell, admin, topic):
+    letters, copy = f"jobs.__dead__.{topic}", f"failed-{topic}"
+    admin.create_topic(letters)
+    shell("topic", "copy", letters, copy)
+    assert denials_of(admin, copy) == {denial(topic, copy)}
+
+
 def test_topic_copy_by_a_user_who_cannot_add_them(shell, admin, topic, monkeypatch):
-    user, copy = f"team-{topic}", f"copy-{topic}"
+    user, copy, plain = f"team-{topic}", f"copy-{topic}", new_name("plain")
     shell("user", "create", user)
+    admin.create_topic(plain)
     admin.add_acls([Acl(f"User:{user}", "all", kind, "*") for kind in ("topic", "group", "transactional_id")])
-    monkeypatch.setenv("PENSTOCK_TOKEN", admin.create_token(user).token)
-    assert "--yes" in shell.refusal("topic", "copy", topic, copy, code=2)
-    assert shell("topic", "copy", topic, f"meant-{topic}", "--yes")["records"] == 1
-    admin.add_acls([Acl(f"User:{user}", "describe", "cluster", "kafka-cluster")])
-    assert "needs the denials" in shell.run("topic", "copy", topic, copy, code=None).err
+    token = admin.create_token(user).token
+    monkeypatch.setenv("PENSTOCK_TOKEN", token)
+    shell("topic", "copy", plain, f"copy-{plain}")
+    refusal = shell.run("topic", "copy", topic, copy, "--yes", code=None).err
     assert copy not in {one.name for one in admin.list_topics()}
+
+    (command,) = re.findall(r"`penstock (acl add .*)`", refusal)
+    monkeypatch.delenv("PENSTOCK_TOKEN")
+    shell(*shlex.split(command))
+    monkeypatch.setenv("PENSTOCK_TOKEN", token)
+    assert shell("topic", "copy", topic, copy)["records"] == 1
+    assert denials_of(admin, copy) == {denial(topic, copy)}
+
+
+def test_a_reader_of_a_topic_lists_its_denials_and_no_other_acls(node, admin, topic, monkeypatch):
+    user = f"reader-{topic}"
+    admin.add_acls([Acl(f"User:{user}", "read", "topic", topic), Acl(f"User:{user}", "describe", "topic", "*")])
+    monkeypatch.setenv("PENSTOCK_TOKEN", admin.create_token(user).token)
+    asked = {"resource_type": "topic", "resource_name": topic, "denies": True, "affecting": True}
+    wider = [{name: value for name, value in asked.items() if name != left_out} for left_out in asked]
+    with blocking.Admin(node.bootstrap) as reader:
+        assert reader.list_acls(AclFilter(**asked)) == [denial(topic, topic, prefixed=True)]
+        for refused in (*wider, asked | {"resource_name": "other"}, asked | {"denies": False}):
+            with pytest.raises(AccessDeniedError):
+                reader.list_acls(AclFilter(**refused))
 
 
 def test_a_restore_keeps_those_of_the_backup_and_later_ones(shell, admin, topic, tmp_path):

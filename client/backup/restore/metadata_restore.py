@@ -154,7 +154,7 @@ class MetadataRestore:
         present = added_acls(self._present.commands[ACLS])
         before = [acl for acl in (*added_acls(self._saved.commands[ACLS]), *present) if acl.denies]
         after = [acl for acl in (*present, *added_acls(planned)) if acl.denies]
-        lacking = [acl for topic, name in self._targets for acl in lacking_denials(before, topic.name, after, name)]
+        lacking = lacking_denials(before, after, ((topic.name, name) for topic, name in self._targets))
         self._result.notes += [kept_note(acl) for acl in lacking]
         return [*map(acl_command, lacking)]
 

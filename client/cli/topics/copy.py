@@ -4,6 +4,7 @@ import asyncio
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Annotated, Any, cast
@@ -12,6 +13,8 @@ import typer
 
 from penstock.client import (
     AccessDeniedError,
+    Acl,
+    AclFilter,
     Admin,
     CommittedOffset,
     Consumer,
@@ -21,7 +24,7 @@ from penstock.client import (
     UnknownGroupError,
 )
 from penstock.client.backup.calls.leaders import has_retention
-from penstock.client.backup.plans.acl_text import acl_text, kept_note
+from penstock.client.backup.plans.acl_text import acl_command_line, kept_note
 from penstock.client.cli.common.arguments import COMPRESSIONS, confirm
 from penstock.client.cli.common.output import EXIT_INTERRUPTED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.terminal import ProgressBar
@@ -31,7 +34,7 @@ from penstock.client.clock import SystemClock
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from penstock.client.consumer.unread import partition_names
 from penstock.client.copying.copier import TopicCopier, find_target
-from penstock.client.copying.denials import lacking_denials
+from penstock.client.copying.denials import lacking_denials, with_origins
 from penstock.client.copying.gaps import GROUP_PREFIX, CopyGaps, lost_in
 from penstock.client.copying.retention import has_overdue
 from penstock.client.producer.options import CompressionName
@@ -39,6 +42,8 @@ from penstock.protocol.printable import command_line
 
 _SHOWN_NAME = 100
 """How many characters of a topic's name go into the group's name, which may have at most 249."""
+_SHOWN_DENIALS = 10
+"""For how many denials a refusal has the command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,24 +139,35 @@ async def _check_retention(settings: Settings, admin: Admin, endpoints: TopicCop
 
 async def _keep_denials(settings: Settings, admin: Admin, source: str, target: str) -> None:
     try:
-        acls = await admin.list_acls()
-    except AccessDeniedError:
-        text = f"You may not list ACLs, so {target} does not get the denials that {source} may have."
-        if settings.dry_run:
+        of_source = await _denials_of(admin, source)
+    except AccessDeniedError:  # a node before 0.22 tells only those who may describe the cluster
+        text = f"You may not list the denials of {source}, so {target} does not get those that it may have."
+        if settings.dry_run or settings.yes:
             say(text)
         else:
             confirm(settings, f"{text} Copy nevertheless?")
         return
-    lacking = lacking_denials(acls, source, acls, target)
+    of_target: list[Acl] = []
+    if of_source:
+        with suppress(AccessDeniedError):  # then all count as lacking
+            of_target = await _denials_of(admin, target)
+    lacking = lacking_denials(of_source, of_target, [(source, target)])
     if lacking and not settings.dry_run:
         try:
             await admin.add_acls(lacking)
         except AccessDeniedError as error:
-            text = f"{target} needs the denials of {source}, such as an ACL that {acl_text(lacking[0])}"
-            advice = "Let an administrator add them, or run the copy"
-            raise AccessDeniedError(error.reason, f"{text}. {advice}: {error.message}", error.metadata) from None
+            commands = " && ".join(acl_command_line("add", acl) for acl in lacking[:_SHOWN_DENIALS])
+            text = f"{target} needs the denials of {source}, and {error.message}"
+            advice = f"Let an administrator run the copy, or first `{commands}`"
+            raise AccessDeniedError(error.reason, f"{text}. {advice}", error.metadata) from None
     for acl in lacking:
         say(kept_note(acl))
+
+
+async def _denials_of(admin: Admin, topic: str) -> list[Acl]:
+    """Return the denials that can decide on a topic. Who may read or write it may ask for them."""
+    denials = AclFilter(resource_type="topic", denies=True, affecting=True)
+    return [acl for name in with_origins(topic) for acl in await admin.list_acls(replace(denials, resource_name=name))]
 
 
 async def _check_untouched(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoints) -> None:

@@ -234,6 +234,16 @@ def _own_or_describe(request: Any, image: MetadataImage) -> Iterable[RequiredPer
     return _cluster(DESCRIBE)(request, image) if request.user else ()
 
 
+def topic_of_denials(asked: v1.AclFilter) -> str:
+    """Return the topic if a filter matches only denials that apply to one topic, or else ""."""
+    return asked.resource_name if asked.denies and asked.affecting and asked.resource_type == TOPIC else ""
+
+
+def _list_acls(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
+    """For the denials of one topic, any of three rights is enough. The service checks that."""
+    return () if topic_of_denials(request.filter) else _cluster(DESCRIBE)(request, image)
+
+
 FILTERED = MethodAccessRule()
 """The service leaves out or refuses what the caller may not see or use."""
 EACH_ITEM = MethodAccessRule(checks_each_item=True)
@@ -248,7 +258,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "DeleteUser": MethodAccessRule(_cluster(ALTER), is_change=True),
         "CreateToken": MethodAccessRule(_own_or_alter, is_change=True),
         "RevokeToken": MethodAccessRule(_own_or_alter, is_change=True),
-        "ListAcls": MethodAccessRule(_cluster(DESCRIBE)),
+        "ListAcls": MethodAccessRule(_list_acls),
         "AddAcls": MethodAccessRule(_cluster(ALTER), is_change=True),
         "RemoveAcls": MethodAccessRule(_cluster(ALTER), is_change=True),
         "CheckAccess": MethodAccessRule(_own_or_describe),

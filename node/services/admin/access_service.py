@@ -8,7 +8,7 @@ from penstock.node.cluster.access_changes import AccessChangeSubmitter
 from penstock.node.cluster.forwarding import after_write, unknown_outcome
 from penstock.node.guard.access.acl_filters import acl_of_message, matching, message_of_acl
 from penstock.node.guard.access.authorizer import PERMISSIONS, Authorizer
-from penstock.node.guard.access.call_rules import CLUSTER_NAME
+from penstock.node.guard.access.call_rules import CLUSTER_NAME, topic_of_denials
 from penstock.node.guard.access.decisions import RequiredPermission, acls_of, deciding
 from penstock.node.guard.access.identity import (
     ANONYMOUS_USER,
@@ -215,8 +215,8 @@ class AccessService(services.AccessServiceServicer):
     def _caller(self, own_token: str | None = None) -> str:
         """Return the caller's name, to make a token of its own user, or to revoke `own_token`.
 
-        A caller with a token may revoke that token, but not create others: they could outlive it. A JSON Web Token may create
-        them only without `require_login`.
+        A caller with a token may revoke that token, but not create others: they could outlive it. A JSON Web Token
+        may create them only without `require_login`.
         """
         permissions = PERMISSIONS.get()
         identity = permissions.identity
@@ -233,8 +233,12 @@ class AccessService(services.AccessServiceServicer):
     # ---- ACLs
 
     async def ListAcls(self, request: pb.ListAclsRequest, context: Context) -> pb.ListAclsResponse:  # noqa: N802
-        """List ACLs by resource."""
+        """List ACLs by resource. Who may read or write a topic may list its denials, so that no copy loses them."""
         image = await self._reader.at_least(request.min_metadata_version, context)
+        permissions, topic = PERMISSIONS.get(), topic_of_denials(request.filter)
+        on_records = (pb.OPERATION_READ, pb.OPERATION_WRITE)
+        if topic and not any(permissions.has(operation, pb.RESOURCE_TYPE_TOPIC, topic) for operation in on_records):
+            permissions.check(pb.OPERATION_DESCRIBE, pb.RESOURCE_TYPE_CLUSTER, CLUSTER_NAME)
         acls = matching(image.access.acls, request.filter)
         numbers = {f"{number:010}": acl for number, acl in enumerate(acls)}
         page_keys, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)

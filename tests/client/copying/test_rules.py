@@ -5,6 +5,7 @@ import pytest
 from penstock.client import Acl
 from penstock.client.copying.denials import lacking_denials
 from penstock.client.copying.replicas import factor_of_copy, factor_to_name
+from penstock.client.mirror.acls import plan_acls, plan_new_topics
 from penstock.protocol.retention_pause import NO_PAUSE, RetentionPause
 
 
@@ -25,7 +26,10 @@ def test_only_denials_of_the_source_that_the_copy_lacks_are_added():
         *(denial("d", "orders"), denial("d", "copy", "all"), denial("e", "other"), denial("f", "orders", kind="group")),
         Acl("User:g", "read", "topic", "orders"),
     ]
-    assert lacking_denials(acls, "orders", acls, "copy") == [denial("a", "copy", host="10.0.0.1"), denial("b", "copy")]
+    assert lacking_denials(acls, acls, [("orders", "copy")]) == [
+        denial("a", "copy", host="10.0.0.1"),
+        denial("b", "copy"),
+    ]
 
 
 def test_a_pause_makes_no_record_older_and_none_younger_than_its_end():
@@ -39,3 +43,21 @@ def test_a_pause_makes_no_record_older_and_none_younger_than_its_end():
 @pytest.mark.parametrize("text", ["", "1", "-1,5", "a,b", "1,2,3", "9" * 400 + ",1"])
 def test_an_invalid_entry_is_no_pause(text):
     assert RetentionPause.of([f"retention.paused={text}"]) == NO_PAUSE
+
+
+def test_a_copy_of_dead_letters_denies_the_records_of_their_origin():
+    def denying(operation, topic):
+        return Acl("User:a", operation, "topic", topic, denies=True)
+
+    acls, letters = [denying("all", "pay")], "q.__dead__.pay"
+    assert lacking_denials(acls, acls, [(letters, "failed")]) == [denying("read", "failed"), denying("write", "failed")]
+    assert lacking_denials(acls, acls, [(letters, "other.__dead__.pay")]) == []
+    assert lacking_denials(acls, acls, [(letters, "q.__dead__.new"), ("pay", "new")]) == [denying("all", "new")]
+    assert lacking_denials([denying("delete", "pay")], [], [(letters, "failed")]) == []
+
+
+def test_a_mirror_with_acls_that_renames_dead_letters_denies_the_records_of_their_origin():
+    found = [Acl("User:a", "read", "topic", "*"), Acl("User:a", "read", "topic", "pay", denies=True)]
+    names = {"q.__dead__.pay": "failed"}
+    for plan in (plan_acls(found, names), plan_new_topics(found, names, ())):
+        assert Acl("User:a", "read", "topic", "failed", denies=True) in plan.acls
