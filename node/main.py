@@ -163,10 +163,15 @@ def start(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only check the settings, also while the node runs. Exit code 2: refused.")
     ] = False,
+    skip_keys: Annotated[
+        bool, typer.Option("--skip-keys", help="With --dry-run: do not read certificates and keys.")
+    ] = False,
 ) -> None:
     """Start the node and serve until SIGTERM or SIGINT."""
+    if skip_keys and not dry_run:
+        raise typer.BadParameter("--skip-keys needs --dry-run")
     if dry_run:
-        _check_settings(config)
+        _check_settings(config, reads_keys=not skip_keys)
         return
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node runs, and logs it
     from penstock.node.process.log_output import configure_logging
@@ -195,14 +200,30 @@ def start(
         _fail(str(error))
 
 
-def _check_settings(config: Path) -> None:
+def _check_settings(config: Path, *, reads_keys: bool) -> None:
     """Say whether a start would take the settings, and whom they keep out although their file does not say so."""
     with _stopped_node(config) as node:
+        if reads_keys:
+            _check_keys(node)
         typer.echo(f"{config}: node {node.node_id} accepts these settings")
     if node.guards_metrics and not node.access.require_login:
         typer.echo(
             f"/metrics at {node.metrics_listen} needs a user who may DESCRIBE the cluster: give Prometheus a token"
         )
+
+
+def _check_keys(node: "NodeConfig") -> None:
+    """End the program if a start would refuse the node's certificates, or the keys of its identity provider."""
+    from penstock.node.parts.access import web_token_verifier
+    from penstock.node.parts.context import read_certificates
+    from penstock.node.parts.subsystem import BrokerStartError
+    from penstock.node.process.clock import wall_ms
+
+    try:
+        read_certificates(node)
+        web_token_verifier(node.access, wall_ms)
+    except BrokerStartError as error:
+        _fail(str(error), code=2)
 
 
 async def _run(config: "NodeConfig") -> None:

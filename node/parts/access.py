@@ -40,7 +40,7 @@ from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.coordination.access_copy_service import AccessCopyService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
-from penstock.node.settings.access import names_by
+from penstock.node.settings.access import AccessSettings, names_by
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import access_service_pb2_grpc, quota_service_pb2_grpc
 
@@ -74,11 +74,9 @@ class AccessControlSubsystem(Subsystem):
         try:
             if has_audit_log:
                 self.audit = (AuditLog if self.is_on else ChangesOnlyAuditLog)(path, wall_ms)
-            web_tokens = None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
         except OSError as error:
             raise BrokerStartError(f"cannot write the audit log {error.filename}: {error.strerror}") from error
-        except JwksFileError as error:
-            raise BrokerStartError(f"security.jwt.keys: {error}") from error
+        web_tokens = web_token_verifier(settings, wall_ms)
         self.authorizer = Authorizer(
             lambda: view.image.access,
             settings.administrators,
@@ -211,6 +209,14 @@ class AccessControlSubsystem(Subsystem):
         """See Subsystem."""
         self.leases.close()
         self.audit.close()
+
+
+def web_token_verifier(settings: AccessSettings, wall_ms: Callable[[], int]) -> JwtVerifier | None:
+    """Read the keys for JSON Web Tokens. Return None if the node takes no such tokens. Raises BrokerStartError."""
+    try:
+        return None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
+    except JwksFileError as error:
+        raise BrokerStartError(f"security.jwt.keys: {error}") from error
 
 
 def _save_uses(file: Path, report: AccessReport) -> None:

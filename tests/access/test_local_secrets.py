@@ -85,6 +85,17 @@ def test_a_dry_run_beside_the_running_node(cluster: DevCluster, tmp_path: Path) 
     )
 
 
+@pytest.mark.parametrize("is_tls", [False, True])
+def test_a_dry_run_reads_certificates_and_keys(cluster: DevCluster, provider, tmp_path: Path, is_tls: bool) -> None:
+    config, text = tmp_path / "node.toml", (cluster.node_dir(1) / "node.toml").read_text()
+    tls = '\n[security.tls]\ncertificate = "lost"\nkey = "lost"\n'
+    config.write_text(text + tls if is_tls else text.replace(str(provider.path), "lost"))
+    refused = penstockd("start", "--config", config, "--dry-run")
+    assert (refused.code, refused.out) == (2, "")
+    assert str(tmp_path / "lost") in refused.err
+    assert penstockd("start", "--config", config, "--dry-run", "--skip-keys").code == 0
+
+
 @pytest.mark.parametrize("command", ["format", "add-administrator"])
 def test_a_token_in_a_file_is_for_its_owner_alone(cluster: DevCluster, tmp_path: Path, command: str) -> None:
     options = {

@@ -218,7 +218,8 @@ def try_settings(name: str, node_id: int) -> str:
         except container["SetupError"] as error:
             raise RefusedError(f"{refused}: {error}") from error
         start = ["penstockd", "start", "--config", str(config)]
-        done = subprocess.run([*start, "--dry-run"], capture_output=True, text=True, check=False)  # noqa: S603  the image's own program
+        dry_run = [*start, "--dry-run", "--skip-keys"]  # this pod does not get the nodes' secrets
+        done = subprocess.run(dry_run, capture_output=True, text=True, check=False)  # noqa: S603  the image's own program
         if done.returncode == EXIT_SETTINGS and "No such option" in done.stderr:
             # An image before 0.22. Its node reads the settings, and then ends because this pod has no disk.
             done = subprocess.run(start, capture_output=True, text=True, check=False)  # noqa: S603  the same
