@@ -124,7 +124,7 @@ class _TokenAuthPlugin(grpc.AuthMetadataPlugin):
 
     def __call__(self, _context: grpc.AuthMetadataContext, callback: grpc.AuthMetadataPluginCallback) -> None:
         try:
-            token = _token(self._settings)
+            token = token_of(self._settings)
         except PenstockError as error:
             callback((), error)
         else:
@@ -145,7 +145,7 @@ def _load(settings: CredentialSettings) -> tuple[grpc.ChannelCredentials, Client
         until = valid_until(certificate.decode("ascii", "ignore"))
     credentials = grpc.ssl_channel_credentials(authorities, key, certificate)
     if settings.token or settings.token_file:
-        _token(settings)
+        token_of(settings)
         credentials = grpc.composite_channel_credentials(
             credentials, grpc.metadata_call_credentials(_TokenAuthPlugin(settings))
         )
@@ -154,7 +154,21 @@ def _load(settings: CredentialSettings) -> tuple[grpc.ChannelCredentials, Client
     )
 
 
-def _token(settings: CredentialSettings) -> str:
+def https_context(settings: CredentialSettings) -> ssl.SSLContext:
+    """Return the TLS context for a node's HTTP ports, with the CA and the certificate. Raises InvalidRequestError."""
+    _load(settings)  # for its checks
+    authorities = None if settings.ca == SYSTEM else latest_first(_read(settings.ca), datetime.now(UTC))
+    context = ssl.create_default_context(cadata=authorities.decode("ascii", "ignore") if authorities else None)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # gRPC is not strict either
+    if settings.certificate:
+        key = _read_key(settings.key or settings.certificate, settings.key_password)
+        with _system.private_file(_read(settings.certificate)) as chain, _system.private_file(key) as private:
+            context.load_cert_chain(chain, private)
+    return context
+
+
+def token_of(settings: CredentialSettings) -> str:
+    """Return the present token, or "" if there is none. Raises InvalidRequestError."""
     if not settings.token_file:
         return settings.token.strip()
     return check_token(_read_with(read_text, settings.token_file), f"the token in {settings.token_file}")

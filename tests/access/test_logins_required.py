@@ -2,6 +2,7 @@
 
 import os
 import ssl
+import tarfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -15,6 +16,7 @@ import pytest
 from penstock.client import Acl, Admin
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
+from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -198,6 +200,19 @@ def test_metrics_are_for_who_may_describe_the_cluster(strict: DevCluster) -> Non
         token = admin.user("prometheus").token
         admin.allow("User:prometheus", pb.OPERATION_DESCRIBE, pb.RESOURCE_TYPE_CLUSTER, "kafka-cluster")
     assert statuses(strict, "", Authorization=f"Bearer {token}")["/metrics"] == 200
+
+
+def test_a_debug_bundle_reads_the_metrics_with_the_ca_and_the_token(strict: DevCluster, tmp_path, monkeypatch) -> None:
+    with caller(strict, "admin") as admin:
+        token = admin.user("support").token
+    assert typed(strict, "acl add support --describe cluster") == 0
+    for name, value in {**strict.client_environment, "PENSTOCK_TOKEN": token}.items():
+        monkeypatch.setenv(name, value)
+    node, path = strict.plan.nodes[0], tmp_path / "bundle.tar.gz"
+    url = f"https://{node.host}:{node.metrics_port}/metrics"
+    run(["debug", "bundle", "-b", strict.bootstrap, "-o", str(path), "--metrics", url])
+    with tarfile.open(path) as archive:
+        assert b"penstock_serving 1" in archive.extractfile("bundle/metrics/1.txt").read()
 
 
 def test_without_the_setting_the_wildcard_admits_them_neither(lenient: DevCluster) -> None:

@@ -3,17 +3,18 @@
 import asyncio
 import io
 import json
+import os
 import platform
 import sys
 import tarfile
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, is_dataclass
 from http.client import HTTPException
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
-from urllib.request import urlopen
 
 import typer
 
@@ -22,9 +23,13 @@ from penstock._build import commit
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.settings import Settings, command, home
+from penstock.client.cli.tools.metrics_page import read_page
 from penstock.client.cli.tools.redaction import without_secrets
 from penstock.client.local.cluster import DevCluster, DevClusterError
 from penstock.client.local.plan import HOST
+from penstock.client.network.connection import parse_bootstrap
+from penstock.client.security.settings import CredentialSettings, settings_from
+from penstock.protocol.address import host_of, without_protocol
 from penstock.protocol.text_files import encoding_of
 
 # ---- Gathers the parts of a debug bundle: what the cluster says of itself, and files of nodes. Never reads records.
@@ -37,7 +42,6 @@ MAX_GROUPS = 100
 """At most this many groups are described with their members and lag: the first ones by name."""
 MAX_QUEUES = 100
 """The same limit for queues, which are described with their workers and partitions."""
-METRICS_TIMEOUT_S = 5.0
 PACKAGES = ("grpcio", "protobuf", "lmdb", "pysyncobj", "uvloop")
 
 Parts: TypeAlias = dict[str, str]
@@ -76,24 +80,15 @@ async def _queues(admin: Admin) -> list[Any]:
     return [*described, *queues[MAX_QUEUES:]]
 
 
-async def from_addresses(addresses: Mapping[str, str], errors: dict[str, str]) -> Parts:
+async def from_addresses(addresses: Mapping[str, str], node_hosts: Collection[str], errors: dict[str, str]) -> Parts:
     """Read the metrics of nodes. `addresses` maps the name of each part to a URL."""
-    parts = {}
+    parts, credentials = {}, settings_from(os.environ) or CredentialSettings()
     for name, url in addresses.items():
         try:
-            parts[name] = await asyncio.to_thread(_page, url)
-        except (OSError, ValueError, HTTPException) as error:
+            parts[name] = await asyncio.to_thread(read_page, url, credentials, node_hosts, MAX_FILE_BYTES)
+        except (OSError, ValueError, HTTPException, PenstockError) as error:
             errors[name] = f"{without_secrets(url)}: {error}"
     return parts
-
-
-def _page(url: str) -> str:
-    if not url.startswith(("http://", "https://")):
-        raise ValueError("must begin with http:// or https://")
-    if "@" in url:
-        raise ValueError("must have no user or password; save the page yourself, and name it with --file")
-    with urlopen(url, timeout=METRICS_TIMEOUT_S) as answer:  # noqa: S310  checked above
-        return str(answer.read(MAX_FILE_BYTES).decode("utf-8", "replace"))
 
 
 def from_files(files: Mapping[str, Path], errors: dict[str, str]) -> Parts:
@@ -166,10 +161,11 @@ def bundle(
 
     It has no records, passwords, tokens or private keys. It does have the names of topics, groups, clients and hosts. A
     dev cluster's logs and metrics are found by themselves; for other clusters, name them with --file and --metrics.
-    Exit code 10: the file is written, but a part is missing.
+    --metrics uses your CA and certificate. Your token goes only to the hosts of nodes, by https or on loopback. Exit
+    code 10: the file is written, but a part is missing.
 
     \b
-    Example: penstock debug bundle --file /var/log/penstock.log --metrics http://10.0.0.1:9464/metrics
+    Example: penstock debug bundle --file /var/log/penstock.log --metrics https://10.0.0.1:9464/metrics
     """
     path = output or Path(time.strftime("penstock-debug-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
     if path.exists():
@@ -181,7 +177,12 @@ def bundle(
 
     async def once(admin: Admin) -> int:
         errors: dict[str, str] = {}
-        parts = await from_cluster(admin, errors) | await from_addresses(addresses, errors) | from_files(paths, errors)
+        parts = await from_cluster(admin, errors)
+        node_hosts = {host_of(without_protocol(entry)) for entry in parse_bootstrap(settings.servers())}
+        if addresses and parts:  # else the cluster is down, and another call would only wait
+            with suppress(PenstockError):
+                node_hosts |= {broker.host for broker in await admin.list_brokers()}
+        parts |= await from_addresses(addresses, node_hosts, errors) | from_files(paths, errors)
         parts["environment.json"] = json.dumps(environment(), indent=1)
         parts["missing.json"] = json.dumps(errors, indent=1, ensure_ascii=False)
         _write(path, parts)

@@ -4,7 +4,8 @@ import re
 
 HIDDEN = "(hidden)"
 
-_NAME = r"(?:password|passwd|passphrase|secret|token|credentials?|user[._-]?info|(?:api|customer)[._-]?key)\w{0,100}"
+_KEY_NAME = r"(?:(?:api|customer|access)[._-]?|secret[\w.-]{0,40}?)key"
+_NAME = rf"(?:password|passwd|passphrase|secret|token|credentials?|user[._-]?info|{_KEY_NAME})\w{{0,100}}"
 """The end of the name of a setting whose value is a secret."""
 _QUOTED = r""""(?:\\\r?\n|\\.|[^"\\\n])*+"|'[^'\n]*+'|\\".{0,1000}?\\["]"""
 _BLANK = r"(?:\s|\\\r?\n)"
@@ -21,12 +22,22 @@ _START = rf"[\w.-]{{0,200}}{_NAME}[ \t]*+[=:][ \t]*+|\w++\.[\w.-]{{0,200}}{_NAME
 _LINE = re.compile(rf"(?im)^([ \t#]*+(?:export +)?(?:{_START}))(?:\\\r?\n|[^\r\n])+")
 """A setting that begins its line. Its value is all the rest, with spaces and commas."""
 _SETTING = re.compile(rf"(?i)({_NAME}\\?[\"']?{_BLANK}*+\\?[=:]{_BLANK}*+)(?:{_QUOTED}|[^\s,;}}]+)")
+_OPTION = re.compile(
+    rf"""(?i)((?<![\w-])--[\w.-]{{0,200}}{_NAME}(?:["'],)?{_BLANK}++(?:- +)?+)(?!["']?--)(?:{_QUOTED}|\S+)"""
+)
+"""An option and the next word, on a command line or in a list of arguments."""
+_MARK = r"""(?:\\?["'])?"""
+"""A quotation mark, if there is one. In JSON within JSON it has a backslash."""
+_VARIABLE = rf"\bname{_MARK}:[ \t]*+{_MARK}[\w.-]{{0,200}}{_NAME}{_MARK}"
+"""The name of a variable in Kubernetes. Its value is the next key."""
+_BLOCK_VALUE = re.compile(rf"(?i)({_VARIABLE}[ \t]*+\r?\n([ \t]*+)value:[ \t]*+)[^\r\n]++(?:\r?\n\2[ \t][^\r\n]*+)*+")
+_FLOW_VALUE = re.compile(rf"(?i)({_VARIABLE},\s*+{_MARK}value{_MARK}:\s*+)(?:{_QUOTED}|[^\r\n,}}]+)")
 
 
 def without_secrets(text: str) -> str:
     """Return the text without tokens, passwords and private keys."""
     for secret in (_KEY, _WEB_TOKEN):
         text = secret.sub(HIDDEN, text)
-    for named in (_TOKEN, _HEADER, _IN_URL, _SETTING, _LINE):
+    for named in (_TOKEN, _HEADER, _IN_URL, _BLOCK_VALUE, _FLOW_VALUE, _OPTION, _SETTING, _LINE):
         text = named.sub(rf"\g<1>{HIDDEN}", text)
     return text

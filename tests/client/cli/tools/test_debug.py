@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from penstock.client.cli import run
+from penstock.client.cli.tools.metrics_page import may_get_token
 from penstock.client.cli.tools.redaction import without_secrets
+from penstock.protocol.address import host_of
 from tests.client.conftest import ServedCluster
 from tests.refusing import REFUSING
 
@@ -39,11 +41,43 @@ TOKEN = "penstock_ab12_c2VjcmV0LXNlY3JldA"
         ("AWS_SSE_CUSTOMER_KEY_BASE64=hunter2", "AWS_SSE_CUSTOMER_KEY_BASE64=(hidden)"),
         ("level=info token=hunter2 node=1", "level=info token=(hidden) node=1"),
         ("shows eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln here", "shows (hidden) here"),
+        ("aws.secret.access.key=hunter2", "aws.secret.access.key=(hidden)"),
+        ("fs.s3a.secret.key=hunter2", "fs.s3a.secret.key=(hidden)"),
+        ("store.secret.signing.key=hunter2", "store.secret.signing.key=(hidden)"),
+        (r"{\"name\":\"TOKEN\",\"value\":\"hunter2\"}", r"{\"name\":\"TOKEN\",\"value\":(hidden)}"),
+        ("run --password hunter2 --user ann", "run --password (hidden) --user ann"),
+        ("run --client-secret 'hunter 2' x", "run --client-secret (hidden) x"),
+        ('["--password", "hunter2", "x"]', '["--password", (hidden), "x"]'),
+        ("- --password\n- hunter2\n- x", "- --password\n- (hidden)\n- x"),
+        ("run --no-password --token-file a.token", "run --no-password --token-file a.token"),
+        (
+            "- name: AWS_SECRET_ACCESS_KEY\n  value: hun ter2\n- a",
+            "- name: AWS_SECRET_ACCESS_KEY\n  value: (hidden)\n- a",
+        ),
+        ("- name: PASSWORD\n  value: |\n    hunter2\n- a", "- name: PASSWORD\n  value: (hidden)\n- a"),
+        ("{name: DB_PASSWORD, value: hunter2}", "{name: DB_PASSWORD, value: (hidden)}"),
+        ('{"name": "TOKEN",\n "value": "hunter2"}', '{"name": "TOKEN",\n "value": (hidden)}'),
+        ("- name: AWS_REGION\n  value: north", "- name: AWS_REGION\n  value: north"),
         ('key = "/etc/penstock/node.key"', 'key = "/etc/penstock/node.key"'),
     ],
 )
 def test_secrets_are_hidden(text: str, kept: str) -> None:
     assert without_secrets(text) == kept
+
+
+@pytest.mark.parametrize(
+    ("url", "node", "gets_token"),
+    [
+        ("https://Node1.example:9464/metrics", "node1.example:9092", True),
+        ("https://[2001:db8::1]:9464/metrics", "[2001:db8::1]:9092", True),
+        ("http://localhost:9464/metrics", "127.0.0.1:9092", True),
+        ("http://node1.example:9464/metrics", "node1.example:9092", False),
+        ("https://other.example:9464/metrics", "node1.example:9092", False),
+        ("http://localhost:9464/metrics", "node1.example:9092", False),
+    ],
+)
+def test_the_token_goes_only_to_nodes_and_never_in_the_clear(url: str, node: str, gets_token: bool) -> None:
+    assert may_get_token(url, [host_of(node)]) is gets_token
 
 
 def _read(path: Path) -> dict[str, str]:
