@@ -18,8 +18,8 @@ voters: 3
 # Written to every disk, so an upgrade refuses another one. Default: the namespace and the release's name.
 clusterId: ""
 
-# Until this time, the voters found a new cluster if the disks of all nodes are empty. Default: one hour after
-# `helm install`. Set it if something else than helm applies the chart: 2026-01-31T12:00:00Z
+# Until this time, the voters found a new cluster if the disks of all nodes are empty, also if all were lost.
+# Default: one hour after `helm install`. Set it if something else than helm applies the chart: 2026-01-31T12:00:00Z
 newClusterUntil: ""
 # With access control: the first user, who may do everything. Its token is in a secret, with the key `token`.
 administrator: ""
