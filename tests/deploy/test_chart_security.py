@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is
 CLIENTS, NODES = "clients: {secret: clients}", "nodes: {secret: nodes}"
 BOTH, LOGINS = f"{CLIENTS}, {NODES}", 'access_control: "on"'
 CERTIFICATES = "tls: {client_ca: /etc/penstock/clients/ca.crt, client_certificates: required}"
-POLICY, CHECK = ("NetworkPolicy", "log-penstock"), ("Job", "log-penstock-check")
+PROVIDER = "keys: /etc/provider/keys.json, issuer: login, audience: penstock"
+POLICY, CHECK = ("NetworkPolicy", "log-penstock-peers"), ("Job", "log-penstock-check")
 
 
 def values_of(tls, security):
@@ -69,8 +70,24 @@ def test_the_manuals_installations_are_accepted():
     assert "allow_insecure_listen" not in pod_file(rendered(values), "config")
 
 
+@pytest.mark.parametrize(
+    ("tls", "security", "more", "has_policy"),
+    [
+        ("", "", "", False),
+        (BOTH, LOGINS, "", False),
+        (CLIENTS, LOGINS, "", True),
+        (CLIENTS, CERTIFICATES, "", True),
+        (BOTH, f"{LOGINS}, peer_tls: {{mode: used}}", "", True),
+        (CLIENTS, LOGINS, "networkPolicy: {enabled: false}", False),
+    ],
+)
+def test_there_is_a_policy_only_where_peers_could_get_around_logins(tls, security, more, has_policy):
+    resources = rendered(values_of(tls, f"allow_insecure_listen: true, {security}") + more)
+    assert [key for key in resources if key[0] == "NetworkPolicy"] == [POLICY] * has_policy
+
+
 def test_only_nodes_reach_the_port_for_peers_and_everybody_the_others():
-    resources = rendered(NODE_PORTS)
+    resources = rendered(NODE_PORTS + "\nnetworkPolicy: {enabled: true}")
     policy, nodes = resources[POLICY]["spec"], resources["StatefulSet", "log-penstock"]["spec"]
     of_nodes, of_all = policy["ingress"]
     assert [{"podSelector": policy["podSelector"]}] == of_nodes["from"] == [{"podSelector": nodes["selector"]}]
@@ -80,21 +97,9 @@ def test_only_nodes_reach_the_port_for_peers_and_everybody_the_others():
     assert set(ports.values()) == {rule["port"] for rule in for_tcp if "endPort" not in rule}
 
 
-@pytest.mark.parametrize(
-    ("name", "selector", "allows_clients"),
-    [
-        ("deny-all", {}, False),
-        ("ours", {"matchLabels": {"app.kubernetes.io/name": "penstock"}}, False),
-        ("ours", {"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["web"]}]}, False),
-        ("other", {"matchLabels": {"app.kubernetes.io/name": "web"}}, True),
-        ("other", {"matchExpressions": [{"key": "team", "operator": "Exists"}]}, True),
-        ("log-penstock", {}, True),
-    ],
-)
-def test_the_policy_lets_in_nobody_whom_another_one_keeps_out(name, selector, allows_clients, tmp_path):
-    other = {"metadata": {"name": name}, "spec": {"podSelector": selector, "policyTypes": ["Ingress"]}}
-    rules = rendered("", chart_that_finds(tmp_path, "NetworkPolicy", {"items": [other]}))[POLICY]["spec"]["ingress"]
-    assert any("from" not in rule for rule in rules) == allows_clients
+def test_the_refusal_that_leads_to_the_policy_tells_those_who_have_their_own():
+    assert "networkPolicy.enabled=false" in template(values_of(CLIENTS, LOGINS)).stderr
+    assert "networkPolicy" not in template(values_of(CLIENTS, "")).stderr
 
 
 @pytest.fixture

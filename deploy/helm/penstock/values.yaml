@@ -50,12 +50,10 @@ tls:
     secret: ""
     issuer: {}
 
-# A NetworkPolicy with which only the nodes reach each other's port for peers.
+# A NetworkPolicy with which only the nodes reach each other's port for peers, and everybody the other ports.
 networkPolicy:
-  enabled: true
-  # Whether it lets everybody reach the other ports. Set false if a policy of your own says who may. Default: true,
-  # unless Helm finds another NetworkPolicy for the nodes' pods.
-  allowClients: null
+  # Default: true with logins and without TLS between nodes. Set false if a policy of your own guards the pods.
+  enabled: null
 
 # Access from outside Kubernetes.
 outside:

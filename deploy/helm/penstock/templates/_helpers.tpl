@@ -14,26 +14,6 @@ app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{/* The labels of the nodes' pods. */}}
-{{- define "penstock.podLabels" -}}
-{{- merge (include "penstock.selector" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml }}
-{{- end -}}
-
-{{/* Not empty if a label `selector` matches these `labels`. */}}
-{{- define "penstock.selects" -}}
-{{- $terms := .selector.matchExpressions | default list }}
-{{- range $key, $value := .selector.matchLabels }}
-{{- $terms = append $terms (dict "key" $key "operator" "In" "values" (list $value)) }}
-{{- end }}
-{{- $matches := true }}
-{{- range $terms }}
-{{- $exists := hasKey $.labels .key }}
-{{- $isIn := and $exists (has (get $.labels .key) (.values | default list)) }}
-{{- $matches = and $matches (get (dict "In" $isIn "NotIn" (not $isIn) "Exists" $exists "DoesNotExist" (not $exists)) .operator) }}
-{{- end }}
-{{- if $matches }}yes{{ end -}}
-{{- end -}}
-
 {{/* Another name, or the nodes' services and budget would count the mirror's pod. */}}
 {{- define "penstock.mirrorSelector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}-mirror

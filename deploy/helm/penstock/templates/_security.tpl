@@ -21,6 +21,12 @@
 {{- if or (eq (toString .access_control) "on") (include "penstock.requiresCertificates" .) }}yes{{ end -}}
 {{- end -}}
 
+{{/* Not empty if a table [security] has logins, and its port for peers is a way around them. */}}
+{{- define "penstock.peersBypassLogins" -}}
+{{- $hasPeerTls := and .peer_tls (eq (.peer_tls.mode | default "required") "required") }}
+{{- if and (include "penstock.hasLogins" .) (not $hasPeerTls) }}yes{{ end -}}
+{{- end -}}
+
 {{/* Refuses a table [security] with which a node would not open its ports to the pods' network. */}}
 {{- define "penstock.checkSecurity" -}}
 {{- $lacks := list }}
@@ -41,6 +47,7 @@
 {{- fail "config.security.allow_insecure_listen is true or false, without quotes" }}
 {{- end }}
 {{- if and $lacks (not .allow_insecure_listen) }}
-{{- fail (printf "the nodes would be open to every pod that reaches them: %s. See docs/operations/kubernetes.md. Or, on a network that you trust, add --set config.security.allow_insecure_listen=true" (join ", " $lacks)) }}
+{{- $policy := include "penstock.peersBypassLogins" . | empty | ternary "" ". The chart then adds a NetworkPolicy that admits all pods to the ports for clients: if you have a policy of your own, also add --set networkPolicy.enabled=false" }}
+{{- fail (printf "the nodes would be open to every pod that reaches them: %s. See docs/operations/kubernetes.md. Or, on a network that you trust, add --set config.security.allow_insecure_listen=true%s" (join ", " $lacks) $policy) }}
 {{- end }}
 {{- end -}}

@@ -36,7 +36,7 @@ spec:
     matchLabels: {{- include "penstock.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "penstock.podLabels" . | nindent 8 }}
+      labels: {{- merge (include "penstock.selector" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         # A pod carries its own files, so a container that restarts during a rollout gets those that fit it.
         penstock/node.toml: | {{- include "penstock.config" . | nindent 10 }}
