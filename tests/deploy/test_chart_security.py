@@ -9,7 +9,7 @@ import pytest
 
 from deploy.helm.penstock.files import hooks
 from penstock.node.settings.config import ConfigError
-from tests.deploy.test_chart import HELM, NODE_PORTS, configuration, pod_file, rendered, template
+from tests.deploy.test_chart import CHART, HELM, NODE_PORTS, configuration, pod_file, rendered, template
 from tests.deploy.test_chart_upgrades import chart_that_finds
 from tests.docs.repository import ROOT
 
@@ -106,8 +106,8 @@ def test_the_refusal_that_leads_to_the_policy_tells_those_who_have_their_own():
 def check(tmp_path, monkeypatch, capsys):
     """Run the job of some values with the real penstockd, and return its exit code, its log, and its other calls."""
 
-    def run(values, answer=None):
-        resources, calls = rendered(values), []
+    def run(values, answer=None, chart=CHART):
+        resources, calls = rendered(values, chart), []
         (job,) = resources[CHECK]["spec"]["template"]["spec"]["containers"]
         config = resources["ConfigMap", "log-penstock-check"]["data"]["node.toml"]
         assert config == pod_file(resources, "config").rstrip("\n")
@@ -132,6 +132,7 @@ def check(tmp_path, monkeypatch, capsys):
     [
         ("config: {limits: {store_byts: 1}}", "store_byts"),
         (values_of(BOTH, f"{LOGINS}, require_login: 'yes'"), "require_login"),
+        (values_of(BOTH, f"{LOGINS}, jwt: {{{PROVIDER}}}"), "security.jwt.user_prefix"),
         ("config: {kafka: {auto_create_topics: '${AUTO}'}}", "the environment variables AUTO"),
     ],
 )
@@ -156,3 +157,27 @@ def test_a_cluster_that_is_down_can_be_upgraded(check):
     code, log, _ = check("replicas: 1\nvoters: 1", {"error": {"message": "no node runs"}})
     assert code == 0
     assert "could not be asked whether somebody loses rights: no node runs" in log
+
+
+def test_the_check_needs_no_keys_and_passes_an_empty_prefix_on(check):
+    code, log, _ = check(values_of(BOTH, f"{LOGINS}, jwt: {{{PROVIDER}, user_prefix: ''}}") + "replicas: 1\nvoters: 1")
+    assert code == 0, log
+
+
+def test_an_upgrade_needs_the_api_server_only_for_fewer_replicas_or_another_size(check, tmp_path):
+    chart = chart_that_finds(tmp_path, "StatefulSet", rendered("replicas: 4")["StatefulSet", "log-penstock"])
+    code, log, calls = check("replicas: 4", {"after_upgrade": ["somebody loses a right"]}, chart)
+    assert (code, calls) == (0, [])
+    assert "somebody loses a right" in log
+    for values, command in {
+        "replicas: 5": "check",
+        "replicas: 3": "change",
+        "replicas: 4\nstorage: {size: 9Ti}": "change",
+    }.items():
+        jobs = {
+            job["metadata"]["annotations"]["helm.sh/hook"]: job["spec"]["template"]["spec"]["containers"][0]["args"]
+            for (kind, _), job in rendered(values, chart).items()
+            if kind == "Job"
+        }
+        assert jobs["pre-upgrade"][0] == command
+        assert (jobs["pre-rollback"][0], jobs["pre-rollback"][-1]) == ("change", "--back")

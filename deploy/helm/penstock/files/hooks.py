@@ -4,9 +4,10 @@ The chart brings this file along, and a release may keep an older image. So it u
 `complete` of container.py, and Python's own library.
 
     hooks.py stop                                 returns when the node may stop, or when waiting cannot help
+    hooks.py check NAME REPLICAS                  refuses the `node.toml` beside this file if a node would refuse it
     hooks.py change NAME REPLICAS SIZE [OPTION]   refuses what would harm the cluster, and grows the volumes
 
-`change` refuses to strand replicas or voters, and the `node.toml` beside this file if a node would refuse it.
+`change` does what `check` does, and refuses to strand replicas or voters. Only `change` needs Kubernetes' API server.
 `--back` allows a smaller size, as in a rollback. The volumes then stay as large as they are. `--cluster-id=ID` refuses
 to give the nodes another id than they have.
 """
@@ -370,23 +371,26 @@ def change(name: str, replicas: int, size: str, *, may_go_back: bool, cluster_id
 
 def main(arguments: list[str]) -> int:
     """Run a command, and return its exit code."""
-    match arguments:
-        case ["stop"]:
-            stop()
-            while not takes_sigterm():
-                time.sleep(PAUSE_S)
-        case ["change", name, replicas, size, *options]:
-            cluster_id = "".join(one.partition("=")[2] for one in options if one.startswith("--cluster-id="))
-            try:
+    try:
+        match arguments:
+            case ["stop"]:
+                stop()
+                while not takes_sigterm():
+                    time.sleep(PAUSE_S)
+            case ["check", name, replicas]:
+                check_settings(name, int(replicas))
+                print(*lost_rights(), sep="\n")
+            case ["change", name, replicas, size, *options]:
+                cluster_id = "".join(one.partition("=")[2] for one in options if one.startswith("--cluster-id="))
                 change(name, int(replicas), size, may_go_back="--back" in options, cluster_id=cluster_id)
-            except RefusedError as error:
-                print(error, file=sys.stderr)
-                if "--back" in options:
-                    print(AFTER_ROLLBACK, file=sys.stderr)
-                return 1
-        case _:
-            print(__doc__, file=sys.stderr)
-            return 2
+            case _:
+                print(__doc__, file=sys.stderr)
+                return 2
+    except RefusedError as error:
+        print(error, file=sys.stderr)
+        if "--back" in arguments:
+            print(AFTER_ROLLBACK, file=sys.stderr)
+        return 1
     return 0
 
 

@@ -1,12 +1,28 @@
 {{- /* A job that runs before anything else changes. It refuses settings that the nodes would refuse, to strand replicas
 or voters, and to change the cluster's id. It says who loses rights, and grows the volumes.
 
+An upgrade's job needs the API server only if it lowers the replicas or changes the size, or if the chart cannot see
+whether it does. What a rollback to this revision will change is not known yet, so that has a job of its own.
+
 The job uses nothing else of the release: Argo CD also runs it before the first sync. */}}
 {{- $check := .Values.upgradeCheck | default dict }}
 {{- if dig "enabled" true $check }}
 {{- $name := include "penstock.name" . }}
 {{- $online := include "penstock.online" . }}
 {{- $events := $online | empty | ternary "pre-upgrade" "pre-upgrade,pre-rollback" }}
+{{- $replicas := toString .Values.replicas }}
+{{- $change := list "change" $name $replicas (toString .Values.storage.size) }}
+{{- $upgrade := append $change (print "--cluster-id=" (include "penstock.clusterIdOfNodes" .)) }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $size := (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
+{{- if and (ge (int $replicas) (int .spec.replicas)) (eq (include "penstock.bytes" $size) (include "penstock.bytes" $.Values.storage.size)) }}
+{{- $upgrade = list "check" $name $replicas }}
+{{- end }}
+{{- end }}
+{{- $jobs := list (dict "suffix" "-check" "event" "pre-upgrade" "arguments" $upgrade) }}
+{{- if $online }}
+{{- $jobs = append $jobs (dict "suffix" "-rollback-check" "event" "pre-rollback" "arguments" (append $change "--back")) }}
+{{- end }}
 {{- $config := include "penstock.config" . }}
 {{- /* Of the nodes' variables, the job gets only those that their configuration uses. hooks.py sets the id and the host. */}}
 {{- $variables := dict "PENSTOCK_RACK" (dict "value" "") "PENSTOCK_MACHINE" (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName"))) }}
@@ -58,12 +74,14 @@ kind: ConfigMap
 metadata: {{- $first | nindent 2 }}
 data: {{- (.Files.Glob "files/hooks.py").AsConfig | nindent 2 }}
   node.toml: {{ toJson $config }}
+{{- range $job := $jobs }}
+{{- with $ }}
 ---
 apiVersion: batch/v1
 kind: Job
 {{- /* It stays for a while, because older versions of Helm do not show its log. */}}
-{{- $last := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation" "helm.sh/hook-output-log-policy" "hook-succeeded,hook-failed" }}
-metadata: {{- include "penstock.metadata" (dict "root" . "suffix" "-check" "annotations" $last) | nindent 2 }}
+{{- $last := dict "helm.sh/hook" $job.event "helm.sh/hook-delete-policy" "before-hook-creation" "helm.sh/hook-output-log-policy" "hook-succeeded,hook-failed" }}
+metadata: {{- include "penstock.metadata" (dict "root" . "suffix" $job.suffix "annotations" $last) | nindent 2 }}
 spec:
   backoffLimit: 0
   activeDeadlineSeconds: 240 # less than Helm waits by default, so that the job does nothing after Helm has given up
@@ -82,12 +100,8 @@ spec:
       containers:
         - name: check
           {{- include "penstock.container" . | nindent 10 }}
-          command: [python, /etc/penstock/hooks/hooks.py, change, {{ $name }}, "{{ .Values.replicas }}", {{ .Values.storage.size | quote }}]
-          {{- if $online }}
-          args: [--back] # an upgrade to a smaller size or another id does not get as far as this job
-          {{- else }}
-          args: [{{ print "--cluster-id=" (include "penstock.clusterIdOfNodes" .) | quote }}]
-          {{- end }}
+          command: [python, /etc/penstock/hooks/hooks.py]
+          args: {{ toJson $job.arguments }}
           {{- with $envFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
           {{- end }}
@@ -131,4 +145,6 @@ spec:
         {{- with $check.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
