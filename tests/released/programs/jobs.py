@@ -1,6 +1,6 @@
 """What the programs about queues share. It uses only what 0.12 had."""
 
-from cases import BOOTSTRAP, new_topic
+from cases import BOOTSTRAP, eventually, new_topic
 
 from penstock.client import Admin, Consumer
 
@@ -26,3 +26,16 @@ async def summary(name):
 
 async def fail(job):
     raise OSError("the database is down")
+
+
+async def is_not_lost(name):
+    """The queue's one job is open, or a retry opens it."""
+
+    async def is_open():
+        if (await summary(name)).counts.given_up:
+            await admin.retry_jobs(name)
+        counts = (await summary(name)).counts
+        return counts.open - counts.dying
+
+    async with Admin(BOOTSTRAP) as admin:
+        await eventually(is_open, 1)

@@ -5,7 +5,7 @@ import asyncio
 from contextlib import suppress
 
 from cases import BOOTSTRAP, has, run
-from jobs import fail, new_queue, summary, worker
+from jobs import fail, is_not_lost, new_queue, worker
 
 from penstock.client import Consumer, HandlerError
 
@@ -19,7 +19,7 @@ async def case_a_failed_job_is_kept(name):
     async with worker(name) as consumer:
         with suppress(HandlerError):
             await consumer.process(handler)
-    has((await summary(name)).counts, open=1, dying=0, given_up=0)
+    await is_not_lost(name)
 
 
 async def case_a_job_that_cannot_be_parsed_is_kept(name):
@@ -32,7 +32,7 @@ async def case_a_job_that_cannot_be_parsed_is_kept(name):
     async with worker(name) as consumer:
         with suppress(HandlerError):
             await consumer.process(fail, parse=parse)
-    has((await summary(name)).counts, open=1, dying=0, given_up=0)
+    await is_not_lost(name)
 
 
 async def work_twice(consumer):

@@ -6,9 +6,8 @@ from penstock.node.coordinators.queue import core, operations, records
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.messages import DONE, EXTEND, GONE, WorkerResponse
-from penstock.node.coordinators.queue.partition import QueuePartition
+from penstock.node.coordinators.queue.partition import CoordinatorContext, QueueContext, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
-from penstock.node.coordinators.queue.state import CoordinatorContext, QueueContext
 from penstock.node.coordinators.queue.suspects import Suspects
 from penstock.node.requests.queues import leader_reads
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
@@ -242,7 +241,7 @@ MUTANTS = [
         "any suspect is blamed",
         "53",
         "all suspects that a worker held in their last delivery are given up",
-        (Suspects, "on_lost", "together == 1", "True"),
+        (Suspects, "on_lost", "return False", "return is_last"),
         first_seed=2_116,
     ),
     _mutant(
