@@ -26,6 +26,8 @@ from penstock.client.cli.common.acl_text import hint
 from penstock.client.cli.common.output import Cell, OutputTable, error_document
 from penstock.client.cli.common.times import duration_text, time_text
 from penstock.client.cli.groups.group_text import counted
+from penstock.protocol.dead_letter_rules import dead_letter_topic_of
+from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.printable import command_line, printable, shell_word
 from penstock.protocol.reasons import Reason
 
@@ -263,8 +265,22 @@ def _why_full(queue: QueueSummary, counts: QueueCounts) -> list[str]:
 
 def _dead_letter_advice(queue: QueueSummary, error: PenstockError) -> list[str]:
     topic = queue.settings.dead_letter_topic
+    if error.reason is Reason.STORE_FULL:
+        usage = "penstock quota list" if QUOTA in error.metadata else "penstock broker list"
+        return [f"they are kept, and written when there is room: see `{usage}`", *_drop_advice(queue, "refused")]
+    if error.reason is Reason.RECORD_TOO_LARGE:
+        lines = _drop_advice(queue, "oversized")
+        if topic is not None:
+            raise_limit = command_line("penstock topic alter", topic, options="--config max_batch_bytes=N")
+            lines.insert(0, f"to let the topic take them: {raise_limit}")
+        return lines
     if topic is None:
-        return ["they are kept, and tried again: see `penstock cluster health`"]
+        names = ", ".join(dead_letter_topic_of(queue.name, None, origin) for origin in queue.topics)
+        own_topic = command_line("penstock queue alter", queue.name, options="--dead-letter-topic TOPIC")
+        return [
+            f"they are kept, and tried again; the cluster itself creates {names or 'their topic'}",
+            f"to have them written to a topic of yours: {own_topic}",
+        ]
     if error.reason is Reason.UNKNOWN_TOPIC:
         return [f"to create the topic: {command_line('penstock topic create', topic)}"]
     if error.reason is not Reason.ACCESS_DENIED:
@@ -274,6 +290,14 @@ def _dead_letter_advice(queue: QueueSummary, error: PenstockError) -> list[str]:
     return [
         *([] if grant is None else [f"an administrator can allow it: {grant}"]),
         f"to have them written with your own rights: {alter}",
+    ]
+
+
+def _drop_advice(queue: QueueSummary, state: str) -> list[str]:
+    drop = command_line("penstock queue job drop", queue.name, "TOPIC:PARTITION:OFFSET")
+    return [
+        f"their jobs are listed as {state} by: {command_line('penstock queue leases', queue.name, options='--all')}",
+        f"to drop one for good, without a dead letter: {drop}",
     ]
 
 
