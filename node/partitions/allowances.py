@@ -4,7 +4,7 @@ A dead letter or a tombstone takes a little room, and then frees more. So a lead
 where it refuses all others, and takes more whenever they have had that effect.
 """
 
-from collections.abc import Callable, Container, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -12,8 +12,8 @@ from penstock.raft.metadata.image import NodeInfo
 from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState
 from penstock.v1 import common_pb2
 
-Charge = Callable[[int], None]
-"""Counts the bytes of a batch against an allowance. It is called only if the batch is appended."""
+Charge = Callable[[], None]
+"""Counts a batch against an allowance. It is called only if the batch is appended."""
 
 _SHORT_OF_ROOM = frozenset({common_pb2.STORE_STATE_NEARLY_FULL, common_pb2.STORE_STATE_FULL})
 
@@ -39,46 +39,56 @@ class _Account:
     least_usage: int | None = None
     """The lowest since the first batch. What was known before that batch may have been too low."""
     taken: int = 0
+    within_share: int = 0
+    """The part of `taken` that makes the shares of other owners smaller."""
 
-    def follow(self, usage: int) -> int:
-        """Take a measure of the usage. Return how many of the bytes that were taken it gives back."""
-        if usage == self.usage:
-            return 0
-        self.usage = usage
-        self.least_usage = usage if self.least_usage is None else min(self.least_usage, usage)
-        returned = max(0, self.taken - (usage - self.least_usage))
-        self.taken -= returned
-        return returned
+    def follow(self, usage: int) -> None:
+        """Take a measure of the usage, and give back what was taken beyond its growth."""
+        if usage != self.usage:
+            self.usage = usage
+            self.least_usage = usage if self.least_usage is None else min(self.least_usage, usage)
+            self.taken = min(self.taken, usage - self.least_usage)
+            self.within_share = min(self.within_share, self.taken)
 
 
 class SharedAllowance:
-    """Bytes that several owners share. Each gets another batch while it has taken less than is left.
+    """Bytes that several owners share. An owner's share is half of what the others have left of theirs.
 
-    So the first gets half, and cannot shut the others out. When an owner's usage is measured anew, it has taken no more
-    than that is above its lowest. So it may write again what it deletes, but its usage cannot creep up.
+    A batch that fits into the share is always taken, so no owner can shut the others out. While all together have taken
+    less than the whole, two more are: the one that crosses the end of the share, however large it is, and one that
+    frees records. So all take less than twice the whole and one batch.
+
+    When an owner's usage is measured anew, it has taken no more than that is above its lowest. So it may write again
+    what it deletes, but its usage cannot creep up.
     """
 
     def __init__(self) -> None:
         self._accounts: dict[Hashable, _Account] = {}
-        self._taken = 0
 
-    def admit(self, owner: Hashable, usage: int, size_bytes: int) -> Charge | None:
-        """Return how to count the owner's next batch, or None if it gets none. `size_bytes`: the whole allowance."""
-        account = self._accounts.get(owner)
-        if account is not None:
-            self._taken -= account.follow(usage)
-        if (0 if account is None else account.taken) >= size_bytes - self._taken:
+    def admit(
+        self, owner: Hashable, usage: int, whole_bytes: int, batch_bytes: int, *, frees_records: bool
+    ) -> Charge | None:
+        """Return how to count the owner's next batch, or None if it is refused."""
+        own, accounts = self._accounts.get(owner) or _Account(usage), self._accounts.values()
+        own.follow(usage)
+        share = (whole_bytes - sum(one.within_share for one in accounts if one is not own)) // 2
+        may_exceed = (own.taken < share or frees_records) and sum(one.taken for one in accounts) < whole_bytes
+        if own.taken + batch_bytes > share and not may_exceed:
             return None
-        return partial(self._charge, owner, usage)
+        return partial(self._charge, owner, own, share, batch_bytes)
 
-    def _charge(self, owner: Hashable, usage: int, batch_bytes: int) -> None:
-        self._accounts.setdefault(owner, _Account(usage)).taken += batch_bytes
-        self._taken += batch_bytes
+    def _charge(self, owner: Hashable, account: _Account, share: int, batch_bytes: int) -> None:
+        self._accounts[owner] = account
+        account.taken += batch_bytes
+        account.within_share = max(account.within_share, min(account.taken, share))
 
-    def keep_only(self, owners: Container[Hashable]) -> None:
-        """Let all other owners start anew."""
-        self._accounts = {owner: account for owner, account in self._accounts.items() if owner in owners}
-        self._taken = sum(account.taken for account in self._accounts.values())
+    def follow(self, usage_of: Callable[[Hashable], int | None]) -> None:
+        """Take a measure of each owner's usage, since one that writes no more must give back too. None: start anew."""
+        for owner, account in list(self._accounts.items()):
+            if (usage := usage_of(owner)) is None:
+                del self._accounts[owner]
+            else:
+                account.follow(usage)
 
 
 class DeadLetterReserve:
@@ -92,13 +102,15 @@ class DeadLetterReserve:
         self._room = room
         self._allowance = SharedAllowance()
 
-    def admit(self, topic_id: bytes, batch_bytes: int) -> Charge | None:
+    def admit(self, topic_id: bytes, batch_bytes: int, *, frees_records: bool = False) -> Charge | None:
         """Return how to count a batch of dead letters, or None if it must wait for room."""
         room, budget = self._room, self._room.reserve_budget()
         if room.state is DiskSpaceState.FULL and batch_bytes > budget.left - budget.kept:
             return None
-        return self._allowance.admit(topic_id, room.figures.used, budget.kept)
+        used = room.figures.used
+        self._allowance.follow(lambda _: used)
+        return self._allowance.admit(topic_id, used, budget.kept, batch_bytes, frees_records=frees_records)
 
     def renew(self) -> None:
         """Start anew, because a store that was full has room again."""
-        self._allowance.keep_only(())
+        self._allowance = SharedAllowance()

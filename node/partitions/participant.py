@@ -73,6 +73,10 @@ class LeaderPartition(Protocol):
         """Return the epoch of a producer, as the log has it."""
         ...
 
+    def is_room_scarce(self) -> bool:
+        """Return whether the topic is beyond its quota, and at the hard limit or on a nearly full store."""
+        ...
+
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
         """Append a marker and return its offset. Raises PenstockError if nothing can be appended now."""
         ...
@@ -232,7 +236,9 @@ class PartitionTransactionManager:
 
     def _write(self, transaction: TransactionKey, open_txn: PartitionTransaction | None, *, committed: bool) -> None:
         if open_txn is None:
-            self._leader.append_marker(transaction, committed=committed)
+            # A producer whose batches are refused can abort without end. A late batch is aborted by rule 34.
+            if committed or not self._leader.is_room_scarce():
+                self._leader.append_marker(transaction, committed=committed)
             return
         self._transactions.decide(open_txn, committed=committed)
         self._release(open_txn)

@@ -31,12 +31,13 @@ from penstock.node.partitions.requests import (
     AppendResult,
     DeadLetterAppend,
     Done,
+    FreeingLetterAppend,
     OffsetWaitQueue,
     PartitionReadRequest,
     PendingAppend,
     TimestampAndOffset,
 )
-from penstock.node.partitions.stored_bytes import OverdraftShare, ReachedQuota
+from penstock.node.partitions.stored_bytes import ReachedQuota
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.partitions.transactions import has_transactions, visible
@@ -584,7 +585,7 @@ class Partition:
         if type(verdict) is DuplicateBatch:  # rule 14: a retry succeeds even if `expected_offset` is past
             self._answer_duplicate(request, verdict, done)
             return
-        charge = self._reserve_for_letters(core, len(payload)) if type(request) is DeadLetterAppend else None
+        charge = self._reserve_for_letters(core, request) if isinstance(request, DeadLetterAppend) else None
         self._check_open(core, uses_reserve=charge is not None)
         if header.transactional or self.participant.is_used:
             self.participant.check(header)
@@ -596,7 +597,7 @@ class Partition:
             raise self._out_of_sequence(header, verdict)
         self._check_offset_and_room(expected_offset)
         if charge is not None:
-            charge(BATCH_ROW_BYTES + len(payload))
+            charge()
         base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, timestamp_type)
         open_txn = self.participant.on_batch(header, base, is_named=is_named) if header.transactional else None
         item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), open_txn, deadline_ms))
@@ -653,14 +654,17 @@ class Partition:
         item = PendingAppend(base, epoch, wall_ms(), ACKS_ALL, duplicate=False, done=done, since_s=perf_counter())
         self._in_sync.add_waiter(end, deadline_ms, item)
 
-    def _reserve_for_letters(self, core: ReplicaCore, size_bytes: int) -> Charge | None:
+    def _reserve_for_letters(self, core: ReplicaCore, request: DeadLetterAppend) -> Charge | None:
         """Return the charge for a queue's dead letters if they need the reserve and may use it (rule 124)."""
         log, node = self.shell.log, self._dependencies
         if node.store_is_full():
             uses_reserve = log is not None and log.reserve_use is ReserveUse.REPLICATION
         else:
             uses_reserve = bool(self._full_followers(core))
-        return node.letter_reserve.admit(self.key.topic_id, size_bytes) if uses_reserve else None
+        if not uses_reserve:
+            return None
+        size_bytes, frees_records = BATCH_ROW_BYTES + len(request.payload), type(request) is FreeingLetterAppend
+        return node.letter_reserve.admit(self.key.topic_id, size_bytes, frees_records=frees_records)
 
     def _full_followers(self, core: ReplicaCore) -> list[int]:
         view = core.view
@@ -794,18 +798,17 @@ class Partition:
         """Return how the producer's last transaction ended here, or None if that is not known."""
         return self._producers.last_end(producer_id)
 
+    def is_room_scarce(self) -> bool:
+        """Return whether the topic is beyond its quota, and at the hard limit or on a nearly full store."""
+        quota = self._dependencies.reached_quotas.get(self.key.topic_id)
+        return quota is not None and bool(quota.overdraft.why_needed(quota.usage, _replicas_of(self.shell.leading())))
+
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
         """Append a commit or abort marker, and return its offset. Raises PenstockError if no append is possible."""
         core, now_ms = self.shell.leading(), wall_ms()
         self._check_open(core, uses_reserve=True)
         batch = marker(*transaction, committed=committed, now_ms=now_ms)
         payload, created = batch.SerializeToString(), common_pb2.TIMESTAMP_TYPE_CREATE
-        quota = self._dependencies.reached_quotas.get(self.key.topic_id)
-        # A producer whose batches are refused can abort without end. No reader and no backup waits for those markers.
-        if quota is not None and not committed and self.participant.open_of(transaction.producer_id) is None:
-            charge = quota.admit(OverdraftShare.EMPTY_ABORT, self.name, _replicas_of(core))
-            if charge is not None:
-                charge(BATCH_ROW_BYTES + len(payload))
         return self._append(core, header_of(batch), payload, now_ms, created).base_offset
 
     def producer_epoch(self, producer_id: int) -> int | None:

@@ -41,6 +41,12 @@ class DeadLetterAppend(AppendRequest):
     __slots__ = ()
 
 
+class FreeingLetterAppend(DeadLetterAppend):
+    """Dead letters that alone keep their jobs' records from being deleted. They may exceed a share of scarce room."""
+
+    __slots__ = ()
+
+
 class AppendResult(NamedTuple):
     """The answer to an appended batch. `durability` is v1.Durability."""
 

@@ -9,10 +9,9 @@ nearly full, they get only a small allowance.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from itertools import product
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -20,20 +19,21 @@ from google.protobuf.message import DecodeError
 from penstock.internal.v1 import columns_pb2
 from penstock.node.partitions.allowances import Charge, SharedAllowance, first_short_of_room, is_short_of_room
 from penstock.node.partitions.backlog_writes import works_off_backlog
-from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend
+from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend, FreeingLetterAppend
 from penstock.protocol.batch import BatchHeader, InvalidBatchError
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import is_kafka
 from penstock.protocol.kafka_records import decode_records, decode_some
 from penstock.protocol.limits import MAX_COMPACTED_RECORDS_SIZE
 from penstock.protocol.payload import kafka_data, record_batch_of, record_set_data
-from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, prefix_of
+from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, storing_prefix_of
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
-from penstock.raft.metadata.prefix_usage import measured_usages
+from penstock.raft.metadata.prefix_usage import limited_prefixes, measured_usages
 from penstock.storage import Log, PartitionKey
 from penstock.storage.disk_space import DiskSpaceGuard
+from penstock.storage.layout import BATCH_ROW_BYTES
 
 MEASURE_INTERVAL_MS = 900
 """The logs are measured for the first heartbeat after this time, or after a change of topics, nodes or quotas."""
@@ -80,7 +80,7 @@ class StoredBytesMeter:
     def _count(self, topic: TopicInfo) -> _CountedTopic:
         if (known := self._counted.get(topic.topic_id)) is not None and known.topic is topic:
             return known
-        prefix = None if topic.internal else prefix_of(topic.name, self._basis[0])
+        prefix = None if topic.internal else storing_prefix_of(topic.name, self._basis[0])
         own = [info for info in topic.partitions if self._node_id in info.replicas] if prefix else []
         logs = [(new(PartitionKey, (topic.topic_id, info.partition)), self._copies(info)) for info in own]
         return _CountedTopic(topic, prefix, logs)
@@ -107,7 +107,6 @@ class OverdraftShare(Enum):
 
     CLIENT = "tombstones, dead letters of consumers, and the messages of Celery's workers"
     QUEUE = "dead letters of queues"
-    EMPTY_ABORT = "markers of aborted transactions that have no record in the partition"
 
 
 class QuotaOverdraft:
@@ -124,17 +123,24 @@ class QuotaOverdraft:
         node_id = first_short_of_room(self._node_id, self._room, self._image().nodes, replicas)
         return "" if node_id is None else f"the store of broker {node_id} is nearly full"
 
-    def admit(self, usage: QuotaUsage, share: OverdraftShare) -> Charge | None:
-        """Return how to count the next batch, or None if the share is used up."""
+    def admit(self, usage: QuotaUsage, request: AppendRequest) -> Charge | None:
+        """Return how to count a batch, or None if the prefix's share has no room for it."""
         size_bytes = min(OVERDRAFT_BYTES, self._room.figures.capacity * OVERDRAFT_PERCENT // 100)
-        return self._allowance.admit((usage.prefix, share), usage.used or 0, size_bytes)
+        owner = (usage.prefix, OverdraftShare.QUEUE if isinstance(request, DeadLetterAppend) else OverdraftShare.CLIENT)
+        batch_bytes, frees_records = BATCH_ROW_BYTES + len(request.payload), type(request) is FreeingLetterAppend
+        return self._allowance.admit(owner, usage.used or 0, size_bytes, batch_bytes, frees_records=frees_records)
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Renew the allowance of prefixes that are within their quota, and all if a store has room again."""
         if new.nodes is not old.nodes and _short_of_room(old) - _short_of_room(new):
-            self._allowance.keep_only(())
+            self._allowance = SharedAllowance()
         elif new.prefix_quotas is not old.prefix_quotas:
-            self._allowance.keep_only(set(product(_reached_usages(new), OverdraftShare)))
+            used: dict[Hashable, int | None] = {
+                (prefix, share): usage.used or 0
+                for prefix, usage in _reached_usages(new).items()
+                for share in OverdraftShare
+            }
+            self._allowance.follow(used.get)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,20 +156,15 @@ class ReachedQuota:
 
     def check(self, request: AppendRequest, partition_name: str, replicas: Iterable[int]) -> Charge | None:
         """Raise STORE_FULL, unless the batch works off a backlog. Return its charge if it needs the allowance."""
-        is_of_queue = isinstance(request, DeadLetterAppend)
-        charge = self.admit(OverdraftShare.QUEUE if is_of_queue else OverdraftShare.CLIENT, partition_name, replicas)
-        if is_of_queue or self._works_off_backlog(request):
+        charge = None
+        if scarcity := self.overdraft.why_needed(self.usage, replicas):
+            charge = self.overdraft.admit(self.usage, request)
+            if charge is None:
+                note = f"{scarcity}, so even dead letters, tombstones and Celery's workers wait"
+                raise self._refusal(partition_name, note)
+        if isinstance(request, DeadLetterAppend) or self._works_off_backlog(request):
             return charge
         raise self._refusal(partition_name)
-
-    def admit(self, share: OverdraftShare, partition_name: str, replicas: Iterable[int]) -> Charge | None:
-        """Like `check`, for a write that is known to work off a backlog."""
-        if not (scarcity := self.overdraft.why_needed(self.usage, replicas)):
-            return None
-        if (charge := self.overdraft.admit(self.usage, share)) is None:
-            note = f"{scarcity}, so even dead letters, tombstones and Celery's workers wait"
-            raise self._refusal(partition_name, note)
-        return charge
 
     def _refusal(self, partition_name: str, note: str = "") -> PenstockError:
         text = f"partition {partition_name}: {self.usage.refusal(note=note)}"
@@ -185,11 +186,11 @@ class ReachedQuota:
 def reached_quotas(image: MetadataImage, overdraft: QuotaOverdraft) -> dict[bytes, ReachedQuota]:
     """Return the topics that must not grow, by id."""
     reached = _reached_usages(image)
-    prefixes = sorted(reached)
+    prefixes = limited_prefixes(image, QuotaKey.STORED_BYTES)
     return {
         topic.topic_id: ReachedQuota(reached[prefix], topic.config.compacts, topic.name, overdraft)
         for topic in (image.topics.values() if reached else ())
-        if not topic.internal and (prefix := prefix_of(topic.name, prefixes)) is not None
+        if not topic.internal and (prefix := storing_prefix_of(topic.name, prefixes)) is not None and prefix in reached
     }
 
 

@@ -183,6 +183,7 @@ class PartitionTransactionTracker:
 
         The marker is written even if the transaction is not open here, unless the log shows that its epoch is over.
         Only a committed write proves that this node still leads: a replaced leader may lack the transaction's batches.
+        Where room is scarce, the caller leaves out such a marker of an abort (rule 36).
         """
         local = self._open.get(transaction.producer_id)
         if local is not None:

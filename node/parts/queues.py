@@ -72,7 +72,9 @@ class QueueSubsystem(CoordinatingSubsystem):
             reader=QueueSourceReader(self._reads.ask, lambda *key: locator.known(*key)[1].leader),
             find_offsets=partial(leaders.find, isolation=COMMITTED),
             check_letters=self._check_letters,
-            publish=partial(records.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S, is_dead_letters=True),
+            publish=lambda request, frees_records: records.publisher.publish(
+                request, LETTER_TIMEOUT_S, is_dead_letters=True, frees_records=frees_records
+            ),
             create_letter_topic=partial(create_letter_topic, membership.client, view),
             raise_level=self._raise_level,
             cache_bytes=limits.queue_cache_bytes,

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, prefix_of
+from penstock.protocol.prefix_quotas import QuotaKey, QuotaUsage, storing_prefix_of
 from penstock.raft.metadata.image import NO_LEADER, TRANSACTIONS_TOPIC, MetadataImage
 from penstock.raft.metadata.prefix_usage import measured_usages
 
@@ -224,7 +224,7 @@ def _offline_partitions(image: MetadataImage, prefixes: list[str]) -> dict[str, 
     live = {node_id for node_id, node in image.nodes.items() if not node.fenced}
     found: dict[str, list[tuple[bytes, int]]] = {}
     for topic in image.topics.values() if len(live) < len(image.nodes) else ():
-        if not topic.internal and (prefix := prefix_of(topic.name, prefixes)) is not None:
+        if not topic.internal and (prefix := storing_prefix_of(topic.name, prefixes)) is not None:
             for info in topic.partitions:
                 if live.isdisjoint(info.replicas):
                     found.setdefault(prefix, []).append((topic.topic_id, info.partition))

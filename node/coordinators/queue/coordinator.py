@@ -63,8 +63,8 @@ class QueueCoordinatorDependencies:
     """Looks up offsets, counting only committed records."""
     check_letters: Callable[[QueueInfo, str, str], None]
     """Raises ACCESS_DENIED unless the queue may write dead letters from the first named topic into the second."""
-    publish: Callable[[PublishRequest], Awaitable[object]]
-    """Writes dead letters to their topic."""
+    publish: Callable[[PublishRequest, bool], Awaitable[object]]
+    """Writes dead letters to their topic. It is told whether they free records (`Parcel.frees_records`)."""
     create_letter_topic: Callable[[str], Awaitable[object]]
     """Creates a default dead-letter topic of this name. Returns when this node knows it, also if it existed."""
     raise_level: Callable[[int], Awaitable[object]]
@@ -431,7 +431,10 @@ class QueueCoordinator(BaseCoordinator):
         letters = [letter_of(order.origin, job._replace(content=contents.get(job.offset))) for job in order.jobs]
         request_id = f"queue-{self.partition.key.topic_id.hex()}-{order.queue.queue_id}-{parcel.number.hex()}"
         await dependencies.publish(
-            PublishRequest(topic=target.name, partition=parcel.target_partition, request_id=request_id, records=letters)
+            PublishRequest(
+                topic=target.name, partition=parcel.target_partition, request_id=request_id, records=letters
+            ),
+            parcel.frees_records,
         )
 
     async def _contents_of(self, source: QueuePartition, jobs: Sequence[DyingJob]) -> dict[int, JobContent]:

@@ -99,7 +99,17 @@ class Lease(NamedTuple):
 class Parcel:
     """Records of one partition whose dead letters are published as one batch. It never grows after its step."""
 
-    __slots__ = ("entries", "is_oversized", "lacks_room", "number", "size", "source", "target_id", "target_partition")
+    __slots__ = (
+        "entries",
+        "frees_records",
+        "is_oversized",
+        "lacks_room",
+        "number",
+        "size",
+        "source",
+        "target_id",
+        "target_partition",
+    )
 
     def __init__(self, number: bytes, source: "QueuePartition", target_id: bytes, target_partition: int) -> None:
         self.number = number
@@ -113,6 +123,8 @@ class Parcel:
         """Whether the parcel has a single record, and its last attempt was refused as too large."""
         self.lacks_room = False
         """Whether its last attempt was refused for a full disk or a quota."""
+        self.frees_records = False
+        """Whether it had no room, and has the lowest open job of a topic that deletes finished records."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -713,6 +725,17 @@ class QueuePartition:
         self.queue.unsent.pop(parcel, None)
         self.close_parcel(parcel)
         return [entry for entry in parcel.entries if entry.parcel is parcel]
+
+    def mark_freeing_parcel(self) -> Parcel | None:
+        """Mark and return the parcel without room that keeps this partition's records from being deleted, if any."""
+        topic = self._coordinator.image.topics.get(self.topic_id)
+        if topic is None or not topic.config.deletes_finished or not self.dying:
+            return None
+        parcel = self.entries[min(self.entries)].parcel
+        if parcel is None or not parcel.lacks_room:
+            return None
+        parcel.frees_records = True
+        return parcel
 
     def close_parcel(self, parcel: Parcel) -> None:
         """Put no further record into a parcel."""

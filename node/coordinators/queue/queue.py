@@ -690,6 +690,8 @@ class Queue:
             if not (selection.waiting or selection.watches) and now_ms - selection.used_ms >= IDLE_MS:
                 self._drop_selection(key)
         # Where room is scarce, only the letters of a partition's lowest jobs let its records go.
+        for source in {parcel.source for parcel, due_ms in self._refused.items() if due_ms <= now_ms}:
+            source.mark_freeing_parcel()
         for parcel, due_ms in sorted(self._refused.items(), key=lambda row: _lowest_offset(row[0])):
             if parcel not in self.context.parcels:
                 del self._refused[parcel]
@@ -754,6 +756,13 @@ class Queue:
         parcel.source.finish(parcel)
         if not self._refused:
             self.dead_letter_error = None
+        elif parcel.frees_records and (following := parcel.source.mark_freeing_parcel()) is not None:
+            self._send_first(following)
+
+    def _send_first(self, parcel: Parcel) -> None:
+        """End the wait of a parcel, unless it is being published."""
+        if self._refused.pop(parcel, None) is not None or parcel in self.context.unsent:
+            self.context.unsent = {parcel: None} | self.context.unsent
 
     def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
         self.dead_letter_error = error

@@ -276,6 +276,7 @@ class PublishHandler:
         served: BudgetedCall | None = None,
         *,
         is_dead_letters: bool = False,
+        frees_records: bool = False,
     ) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
         size, deadline, limit = request.ByteSize(), _deadline(time_remaining_s), self.unanswered
@@ -290,7 +291,7 @@ class PublishHandler:
                 await self._locator.late_schemas.catch_up()  # the schema may just not have arrived yet
                 self.divide(call, request, size, self._limited(deadline), loop_s())
             for part in call.parts if is_dead_letters else ():
-                part.is_dead_letters = True
+                part.is_dead_letters, part.frees_records = True, frees_records
             if limit.stalled.is_active:
                 await self._give_way(call, deadline)
             self.enter(call)
@@ -424,7 +425,7 @@ class PublishHandler:
             return self._waits.run(partial(self._first_position, forward, timeout_s), answer)
         batch, deadline = _ForwardedBatch(answer, limit, size), loop_s() + min(timeout_s, self.limit_s)
         part = PublishPart(batch, request, topic, request.partition, request.records[:], size, deadline)
-        part.is_dead_letters = forward.dead_letters
+        part.is_dead_letters, part.frees_records = forward.dead_letters, forward.frees_records
         self._led.add(part)
         self._led.begin_soon()
         return partial(batch.stop, part)
@@ -444,7 +445,7 @@ class PublishHandler:
             topic, info = self._locator.known(topic_id, request.partition)
             records = request.records[:]
             part = PublishPart(call, request, topic, request.partition, records, size, self._limited(deadline))
-            part.is_dead_letters = forward.dead_letters
+            part.is_dead_letters, part.frees_records = forward.dead_letters, forward.frees_records
             call.parts.append(part)
             if self.passed_on.stalled.is_active and info.leader == self._node_id:
                 await self._give_way(call, deadline)

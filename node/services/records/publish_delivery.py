@@ -27,7 +27,7 @@ from penstock.node.cluster.forwarding import (
 from penstock.node.cluster.multiplexer import MultiplexClient
 from penstock.node.network.stalled_writes import StalledWrites
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
-from penstock.node.partitions.requests import DeadLetterAppend
+from penstock.node.partitions.requests import DeadLetterAppend, FreeingLetterAppend
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import check_records, check_size
@@ -148,9 +148,9 @@ class BatchAppender:
         check_size(topic, len(payload))
         deadline_ms, kind = monotonic_ms() + int(1000 * time_left_s(batch.deadline)), topic.config.timestamp_type
         request = AppendRequest(header, payload, ACKS_ALL, now_ms, deadline_ms, batch.expected_offset, None, kind)
-        partition.append_batch(
-            DeadLetterAppend(*request) if batch.request_id and batch.is_dead_letters else request, done
-        )
+        if batch.request_id and batch.is_dead_letters:
+            request = FreeingLetterAppend(*request) if batch.frees_records else DeadLetterAppend(*request)
+        partition.append_batch(request, done)
         return partition, header, records
 
 
@@ -278,6 +278,7 @@ def _forward_request(batch: PublishBatch) -> forward_pb2.ForwardPublishRequest:
     publish.records.extend(batch.take())
     if batch.request_id:
         publish.request_id, request.dead_letters = batch.request_id, batch.is_dead_letters
+        request.frees_records = batch.frees_records
     if batch.expected_offset is not None:
         publish.expected_offset = batch.expected_offset
     return request

@@ -66,6 +66,7 @@ class PublishPart:
         "batch",
         "caller",
         "deadline",
+        "frees_records",
         "is_dead_letters",
         "may_share",
         "partition",
@@ -91,7 +92,7 @@ class PublishPart:
         self.caller, self.request, self.topic, self.partition = caller, request, topic, partition
         self.records, self.size, self.deadline = records, size, deadline
         self.may_share = may_share(request, records, size)
-        self.is_dead_letters = False
+        self.is_dead_letters = self.frees_records = False
         """Dead letters have a request_id, so they share no batch."""
         self.reroute: Callable[[PublishPart], None] | None = None
         """What takes the part over if its batch finds that the partition has another leader."""
@@ -159,6 +160,11 @@ class PublishBatch:
     def is_dead_letters(self) -> bool:
         """Whether the records are a queue's dead letters, which may pass a quota and use a full store's reserve."""
         return any(part.is_dead_letters for part in self.parts)
+
+    @property
+    def frees_records(self) -> bool:
+        """Whether they are dead letters that alone keep their jobs' records from being deleted."""
+        return any(part.frees_records for part in self.parts)
 
     def take(self) -> Records:
         """Begin an attempt: return the records, which must be sent without any further wait."""

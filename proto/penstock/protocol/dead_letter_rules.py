@@ -2,7 +2,8 @@
 
 A queue that names no dead-letter topic has a *default* one for each of its topics, which the cluster creates with the
 first letter. Its name begins with the queue's, so it counts for that team's quota. It ends with the name of the topic
-whose records it copies, its *origin*, so that it can have the origin's rights.
+whose records it copies, its *origin*, so that it can have the origin's rights. If the queue has no quota of bytes, it
+counts for the origin's.
 """
 
 import hashlib

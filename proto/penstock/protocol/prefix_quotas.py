@@ -9,6 +9,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from penstock.protocol.count_limits import WARNING_PERCENT
+from penstock.protocol.dead_letter_rules import origin_topic
 
 MAX_PREFIXES = 200
 MAX_PREFIX = 249
@@ -103,6 +104,16 @@ def prefix_of(name: str, prefixes: Sequence[str]) -> str | None:
     """Return the one of these prefixes with which a name begins. They must be sorted, and must not overlap."""
     above = bisect_right(prefixes, name)
     return prefixes[above - 1] if above and name.startswith(prefixes[above - 1]) else None
+
+
+def storing_prefix_of(topic: str, prefixes: Sequence[str]) -> str | None:
+    """Return for which of the prefixes with `stored_bytes` a topic counts. See `prefix_of`.
+
+    A default dead-letter topic that begins with none of them counts as its origin does.
+    """
+    while topic and (prefix := prefix_of(topic, prefixes)) is None:
+        topic = origin_topic(topic)
+    return prefix if topic else None
 
 
 def overlapping_prefix(prefix: str, prefixes: Iterable[str]) -> str | None:

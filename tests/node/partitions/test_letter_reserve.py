@@ -9,7 +9,14 @@ from penstock.storage import ReserveUse
 from penstock.storage.disk_space import DiskSpaceState, DiskSpaceStats
 from penstock.storage.reserve import ReserveBudget
 from tests.node.partitions.replica import Replica, reason
-from tests.node.partitions.test_reached_quota import AT_HARD_LIMIT, GROUPS_LETTER, QUEUES_LETTER, answer, reach
+from tests.node.partitions.test_reached_quota import (
+    AT_HARD_LIMIT,
+    FREEING_LETTER,
+    GROUPS_LETTER,
+    QUEUES_LETTER,
+    answer,
+    reach,
+)
 
 
 class Room:
@@ -46,6 +53,13 @@ def test_rule_124_a_few_dead_letters_of_queues_fit_into_the_reserve(node_id, is_
     assert [taken(replica, GROUPS_LETTER), taken(replica), taken(replica)] == [0, 3, 0]
 
 
+@pytest.mark.parametrize("node_id", [1, 2])
+def test_letters_that_free_records_pass_a_share_that_others_have_used_up_but_not_the_whole(node_id):
+    replica, _ = with_full(node_id)
+    assert [taken(replica), taken(replica, FREEING_LETTER), taken(replica, FREEING_LETTER)] == [3, 3, 0]
+    assert replica.letter_reserve.admit(b"other", 1_000)
+
+
 def test_more_follow_when_room_was_made():
     replica, room = with_full(1)
     assert taken(replica) == 3
@@ -64,5 +78,13 @@ def test_the_last_part_of_the_reserve_is_not_for_dead_letters():
 def test_one_topic_does_not_take_the_room_of_another():
     reserve = DeadLetterReserve(Room())
     while charge := reserve.admit(b"flooded", 1_000):
-        charge(1_000)
+        charge()
     assert reserve.admit(b"other", 1_000) is not None
+
+
+def test_a_large_letter_leaves_room_for_the_small_ones_of_other_topics():
+    reserve = DeadLetterReserve(room := Room())
+    reserve.admit(b"large", 25_000)()
+    assert [bool(reserve.admit(b"other", size)) for size in (1_000, 25_000)] == [True, False]
+    room.figures = room.figures._replace(used=10**6 - 1)
+    assert reserve.admit(b"other", 25_000)

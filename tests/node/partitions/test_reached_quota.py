@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from hashlib import sha256
+from random import Random
 from unittest.mock import Mock
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from penstock.client.celery import messages
 from penstock.client.celery.revoked import Revocation
 from penstock.node.partitions import stored_bytes
-from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend
+from penstock.node.partitions.requests import AppendRequest, DeadLetterAppend, FreeingLetterAppend
 from penstock.node.partitions.stored_bytes import QuotaOverdraft, ReachedQuota
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
@@ -17,6 +18,7 @@ from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.payload import to_kafka
 from penstock.protocol.prefix_quotas import QuotaUsage
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.prefix_quotas import PrefixQuotaInfo
 from penstock.storage.disk_space import DiskSpaceState, DiskSpaceStats
 from penstock.v1.common_pb2 import ACKS_ALL, STORE_STATE_NEARLY_FULL, STORE_STATE_OK
 from penstock.v1.record_pb2 import COMPRESSION_LZ4
@@ -41,6 +43,11 @@ class Stores:
     def note(self, node_id, state):
         old = self.image
         self.image = replace(old, nodes={**old.nodes, node_id: replace(old.nodes[node_id], store_state=state)})
+        self.overdraft.on_image(old, self.image)
+
+    def measure(self, *usages):
+        quotas = {one.prefix: PrefixQuotaInfo({one.key: one.limit}, {one.key: one.used}) for one in usages}
+        old, self.image = self.image, replace(self.image, prefix_quotas=quotas)
         self.overdraft.on_image(old, self.image)
 
 
@@ -151,6 +158,7 @@ def test_only_celerys_own_records_pass_in_topics_with_its_names(is_kafka, topic,
 TOMBSTONE = request_of([NewRecord(KEY, None, 0)])
 GROUPS_LETTER = request_of([NewRecord(KEY, b"v", 0, [("penstock.dead-letter.topic", b"orders")])])
 QUEUES_LETTER = DeadLetterAppend(*request_of([NewRecord(KEY, b"v", 0)]))
+FREEING_LETTER = FreeingLetterAppend(*QUEUES_LETTER)
 REPLY = request_of([NewRecord(KEY, kombu_message(), 0)])
 each_backlog_write = pytest.mark.parametrize(
     "write", [TOMBSTONE, GROUPS_LETTER, QUEUES_LETTER, REPLY], ids=["tombstone", "group", "queue", "celery"]
@@ -206,6 +214,25 @@ def test_a_flood_of_tombstones_keeps_out_neither_dead_letters_of_queues_nor_othe
     assert [taken(stores, *one)[0] for one in writes] == [3, 2, 1]
 
 
+LARGE_LETTER = DeadLetterAppend(*request_of([NewRecord(None, Random(0).randbytes(2 * ALLOWANCE), 0)]))
+
+
+def test_one_teams_large_letter_keeps_out_only_the_large_letters_of_others_until_it_has_made_room():
+    stores = Stores()
+    other, third = (AT_HARD_LIMIT._replace(prefix=prefix) for prefix in "uv")
+    stores.measure(AT_HARD_LIMIT, other, third)
+    writes = [(LARGE_LETTER, AT_HARD_LIMIT), (LARGE_LETTER, third), (QUEUES_LETTER, other)]
+    assert [taken(stores, *one)[0] for one in writes] == [1, 0, 1]
+    stores.measure(AT_HARD_LIMIT._replace(used=AT_HARD_LIMIT.used + 1), other, third)
+    assert taken(stores, LARGE_LETTER, third)[0] == 1
+
+
+def test_letters_that_free_records_pass_their_teams_share_but_not_the_whole():
+    stores = Stores()
+    writes = (QUEUES_LETTER, FREEING_LETTER, FREEING_LETTER)
+    assert [taken(stores, write, AT_HARD_LIMIT)[0] for write in writes] == [3, 3, 0]
+
+
 def test_batches_that_are_not_appended_use_no_allowance():
     stores = Stores()
     replica = reach(Replica(), is_compacted=True, usage=AT_HARD_LIMIT, stores=stores)
@@ -214,7 +241,7 @@ def test_batches_that_are_not_appended_use_no_allowance():
     assert taken(stores, TOMBSTONE, AT_HARD_LIMIT)[0] == 3
 
 
-def test_aborts_without_records_are_bounded_but_a_transaction_with_records_always_ends():
+def test_rule_36_an_abort_always_ends_but_gets_no_marker_without_records_where_room_is_scarce():
     replica = Replica()
     replica.send(request(ProducerStamp(7, 0, 0)))
     replica.tell(TransactionRegistrationStatus.REGISTERED)
@@ -222,8 +249,30 @@ def test_aborts_without_records_are_bounded_but_a_transaction_with_records_alway
     empty = [replica.end(TransactionKey(8, epoch), committed=False) for epoch in range(200)]
     ended = replica.end(TransactionKey(7, 0), committed=False)
     replica.replicate()
-    assert (empty[0], empty[-1][0].reason, ended) == ([None], Reason.STORE_FULL, [None])
-    assert replica.log.state.size_bytes < 0.6 * ALLOWANCE
+    assert (empty, ended, replica.markers()) == ([[None]] * 200, [None], [(1, False)])
+
+
+def test_a_late_batch_of_an_abort_without_a_marker_is_aborted_too():
+    replica = reach(Replica(), usage=AT_HARD_LIMIT)
+    ended = replica.end(TransactionKey(7, 0), committed=False)
+    replica.replicate()
+    assert (ended, replica.markers()) == ([None], [])
+    replica.reached_quotas = {}
+    replica.send(request(ProducerStamp(7, 0, 0)))
+    assert replica.end(TransactionKey(7, 1))[0].reason is Reason.TRANSACTION_ENDING
+    replica.tell(TransactionRegistrationStatus.ABORTED)
+    replica.replicate()
+    assert replica.markers() == [(1, False)]
+
+
+@pytest.mark.parametrize(("queue", "prefix"), [("mailing", "t."), ("t.q", "t."), ("u.q", None), ("v.q", "v.")])
+def test_a_default_dead_letter_topic_without_a_quota_of_its_own_stops_with_its_origin(queue, prefix):
+    stores, world = Stores(), World.with_nodes(3)
+    world.create(name := f"{queue}.__dead__.t.mails", (1, 2, 3))
+    stores.image = world.image
+    stores.measure(USAGE._replace(prefix="t."), USAGE._replace(prefix="u.", used=0), USAGE._replace(prefix="v."))
+    quota = stored_bytes.reached_quotas(stores.image, stores.overdraft).get(world.topic(name).topic_id)
+    assert (quota and quota.usage.prefix) == prefix
 
 
 def test_a_refused_batch_is_read_once(monkeypatch):

@@ -26,7 +26,7 @@ from penstock.internal.v1 import data_pb2 as penstock_dot_internal_dot_v1_dot_da
 from penstock.v1 import producer_service_pb2 as penstock_dot_v1_dot_producer__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/forward.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\x1a\"penstock/v1/producer_service.proto\"m\n\x15\x46orwardPublishRequest\x12,\n\x07publish\x18\x01 \x01(\x0b\x32\x1b.penstock.v1.PublishRequest\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x14\n\x0c\x64\x65\x61\x64_letters\x18\x03 \x01(\x08\"G\n\x16\x46orwardPublishResponse\x12-\n\x07publish\x18\x01 \x01(\x0b\x32\x1c.penstock.v1.PublishResponse\"\\\n\x12\x46orwardReadRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x11\n\tmax_bytes\x18\x04 \x01(\r\"I\n\x13\x46orwardReadResponse\x12\x32\n\x07\x62\x61tches\x18\x01 \x03(\x0b\x32!.penstock.internal.v1.StoredBatch2\xe1\x01\n\x0e\x46orwardService\x12k\n\x0e\x46orwardPublish\x12+.penstock.internal.v1.ForwardPublishRequest\x1a,.penstock.internal.v1.ForwardPublishResponse\x12\x62\n\x0b\x46orwardRead\x12(.penstock.internal.v1.ForwardReadRequest\x1a).penstock.internal.v1.ForwardReadResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/forward.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\x1a\"penstock/v1/producer_service.proto\"\x84\x01\n\x15\x46orwardPublishRequest\x12,\n\x07publish\x18\x01 \x01(\x0b\x32\x1b.penstock.v1.PublishRequest\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x14\n\x0c\x64\x65\x61\x64_letters\x18\x03 \x01(\x08\x12\x15\n\rfrees_records\x18\x04 \x01(\x08\"G\n\x16\x46orwardPublishResponse\x12-\n\x07publish\x18\x01 \x01(\x0b\x32\x1c.penstock.v1.PublishResponse\"\\\n\x12\x46orwardReadRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x11\n\tmax_bytes\x18\x04 \x01(\r\"I\n\x13\x46orwardReadResponse\x12\x32\n\x07\x62\x61tches\x18\x01 \x03(\x0b\x32!.penstock.internal.v1.StoredBatch2\xe1\x01\n\x0e\x46orwardService\x12k\n\x0e\x46orwardPublish\x12+.penstock.internal.v1.ForwardPublishRequest\x1a,.penstock.internal.v1.ForwardPublishResponse\x12\x62\n\x0b\x46orwardRead\x12(.penstock.internal.v1.ForwardReadRequest\x1a).penstock.internal.v1.ForwardReadResponseBM\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,14 +34,14 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'penstock.internal.v1.forwar
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\030dev.penstock.internal.v1P\001Z/penstock.dev/go/penstock/internal/v1;internalv1'
-  _globals['_FORWARDPUBLISHREQUEST']._serialized_start=129
-  _globals['_FORWARDPUBLISHREQUEST']._serialized_end=238
-  _globals['_FORWARDPUBLISHRESPONSE']._serialized_start=240
-  _globals['_FORWARDPUBLISHRESPONSE']._serialized_end=311
-  _globals['_FORWARDREADREQUEST']._serialized_start=313
-  _globals['_FORWARDREADREQUEST']._serialized_end=405
-  _globals['_FORWARDREADRESPONSE']._serialized_start=407
-  _globals['_FORWARDREADRESPONSE']._serialized_end=480
-  _globals['_FORWARDSERVICE']._serialized_start=483
-  _globals['_FORWARDSERVICE']._serialized_end=708
+  _globals['_FORWARDPUBLISHREQUEST']._serialized_start=130
+  _globals['_FORWARDPUBLISHREQUEST']._serialized_end=262
+  _globals['_FORWARDPUBLISHRESPONSE']._serialized_start=264
+  _globals['_FORWARDPUBLISHRESPONSE']._serialized_end=335
+  _globals['_FORWARDREADREQUEST']._serialized_start=337
+  _globals['_FORWARDREADREQUEST']._serialized_end=429
+  _globals['_FORWARDREADRESPONSE']._serialized_start=431
+  _globals['_FORWARDREADRESPONSE']._serialized_end=504
+  _globals['_FORWARDSERVICE']._serialized_start=507
+  _globals['_FORWARDSERVICE']._serialized_end=732
 # @@protoc_insertion_point(module_scope)

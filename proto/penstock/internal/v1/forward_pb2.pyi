@@ -27,10 +27,13 @@ class ForwardPublishRequest(_message.Message):
     PUBLISH_FIELD_NUMBER: _builtins.int
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    FREES_RECORDS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     """The topic that the sender means. Its name may belong to another topic by now."""
     dead_letters: _builtins.bool
     """The records are a queue's dead letters, which may pass a quota and use a full store's reserve."""
+    frees_records: _builtins.bool
+    """These dead letters alone keep their jobs' records from being deleted, so they may exceed a share of scarce room."""
     @_builtins.property
     def publish(self) -> _producer_service_pb2.PublishRequest: ...
     def __init__(
@@ -39,10 +42,11 @@ class ForwardPublishRequest(_message.Message):
         publish: _producer_service_pb2.PublishRequest | None = ...,
         topic_id: _builtins.bytes = ...,
         dead_letters: _builtins.bool = ...,
+        frees_records: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["publish", b"publish"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letters", b"dead_letters", "publish", b"publish", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letters", b"dead_letters", "frees_records", b"frees_records", "publish", b"publish", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -92,6 +92,13 @@ def test_only_the_prefixes_own_topics_count(cluster):
     assert cluster.run()[-2:] == [0, 1_100]
 
 
+def test_dead_letters_count_for_their_origin_if_their_queue_has_no_quota(cluster):
+    cluster.create("q.__dead__.t", 200)
+    cluster.create("r.__dead__.q.__dead__.t", 100)
+    cluster.create("s.__dead__.other", 500)
+    assert cluster.run()[-1:] == [1_200]
+
+
 def test_a_crossing_is_noted_at_once_another_change_seldom_and_none_never(cluster):
     for size in (900, 1_000, 999, 400):  # near, reached, near, neither
         cluster.resize("t", size - 200, node=1)

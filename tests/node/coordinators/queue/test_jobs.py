@@ -191,6 +191,37 @@ def test_letters_without_room_go_lowest_first_and_their_jobs_can_be_dropped():
     assert [*stand.partition.entries] == [1]
 
 
+@pytest.mark.parametrize("deletes_finished", [False, True])
+def test_the_letters_that_free_records_say_so_and_follow_each_other_without_a_pause(deletes_finished):
+    def sent():
+        orders, stand.parcels = stand.parcels, []
+        return orders, [(order.jobs[0].offset, order.parcel.frees_records) for order in orders]
+
+    def refuse(orders):
+        for order in orders:
+            stand.core.on_parcel(order, PenstockError(Reason.STORE_FULL, ""))
+        stand.run()
+
+    stand = Stand(3, dead_letter_topic="dead")
+    stand.alter_topic(MAILS, **({"finished_retention_ms": 0} if deletes_finished else {}))
+    taken = stand.take()
+    for offset in (2, 1):
+        stand.settle(taken, GIVE_UP, [offset])
+    refuse(sent()[0])
+    stand.wait(PARCEL_PAUSE_MS)
+    orders, marks = sent()
+    assert marks == [(1, False), (2, False)]  # job 0 keeps all records
+    refuse(orders)
+    stand.settle(taken, DONE, [0])
+    stand.wait(PARCEL_PAUSE_MS)
+    orders, marks = sent()
+    assert marks == [(1, deletes_finished), (2, False)]
+    refuse(orders[1:])
+    stand.core.on_parcel(orders[0], None)
+    stand.run()
+    assert sent()[1] == [(2, True)] * deletes_finished
+
+
 def test_rule_54_a_parcel_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped():
     def answer(reasons):
         orders, stand.parcels = stand.parcels, []
