@@ -15,7 +15,9 @@ TO_DROP = "penstock queue job drop mailing TOPIC:PARTITION:OFFSET"
 
 def advice(topic, reason, metadata=None):
     counts = QueueCounts(**{one.name: 0 for one in fields(QueueCounts)} | {"dying": 2})
-    error, settings = PenstockError(reason, "why", metadata), QueueSettings(dead_letter_topic=topic)
+    usual = {"lease_ms": 30_000, "max_deliveries": 5, "ordered": False, "start": "earliest", "max_open": 100}
+    settings = QueueSettings(**usual, start_duration_ms=None, dead_letter_topic=topic)
+    error = PenstockError(reason, "why", metadata)
     queue = QueueSummary("mailing", settings, ("mails",), counts, 0, 1, full=False, dead_letter_error=error)
     first, *others = problem_lines(queue)
     assert first == "2 dead letters cannot be written: why"
