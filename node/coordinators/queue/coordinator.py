@@ -112,7 +112,7 @@ class QueueCoordinator(BaseCoordinator):
         self._closed_by: PenstockError | None = None
         self._start_searches: dict[tuple[int, bytes, int], _StartSearch] = {}  # by queue, topic and age
         self._stalls = StallAllowance(monotonic_ms())
-        self.letter_counter = LetterCounter(dependencies.reader, self._spawn)
+        self.letter_counter = LetterCounter(dependencies.reader)
         self._spawn(self._load())
 
     # ---- loading and closing
@@ -187,7 +187,7 @@ class QueueCoordinator(BaseCoordinator):
         if self.core.queues:
             self.core.tick()
             self._plan_step()
-            self.letter_counter.tick(self.core.queues.values(), now_ms)
+            self.letter_counter.tick(self.core.queues.values(), now_ms, self._spawn)
         else:
             self._stalls.observe(now_ms)
 

@@ -53,16 +53,17 @@ async def bounds_of(reader: QueueSourceReader, dlq: TopicPartition) -> QueueRead
 class LetterCounter:
     """Keeps the `letter_counts` of a coordinator's queues up to date."""
 
-    def __init__(self, reader: QueueSourceReader, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
+    def __init__(self, reader: QueueSourceReader) -> None:
         self._reader = reader
-        self._spawn = spawn
         self._due_ms: float = 0
 
-    def tick(self, queues: Iterable[Queue], now_ms: int) -> None:
-        """Begin a round if one is due."""
+    def tick(
+        self, queues: Iterable[Queue], now_ms: int, spawn: Callable[[Coroutine[None, None, None]], object]
+    ) -> None:
+        """Begin a round if one is due. `spawn` is not kept, since that would make a cycle with the coordinator."""
         if now_ms >= self._due_ms:
             self._due_ms = float("inf")
-            self._spawn(self._round(list(queues)))
+            spawn(self._round(list(queues)))
 
     async def _round(self, queues: list[Queue]) -> None:
         asked = 0
