@@ -12,6 +12,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.lineage import TopicAncestor as TopicAncestor
 from penstock.protocol.lineage import TopicLineage as TopicLineage
+from penstock.protocol.retention_pause import NO_PAUSE, RetentionPause
 from penstock.v1 import cluster_service_pb2
 
 
@@ -46,6 +47,8 @@ class TopicDescription:
     partitions: tuple[PartitionDescription, ...]
     lineage: TopicLineage = NO_LINEAGE
     """The topics that this one continues, after restores and promotions."""
+    retention_pause: RetentionPause = NO_PAUSE
+    """The time that does not count for the age of records which were restored, promoted or copied."""
 
 
 @dataclass(frozen=True, slots=True)

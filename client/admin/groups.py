@@ -393,23 +393,27 @@ async def group_offsets(
     chosen = None if partitions is None else await _partitions(caller, partitions)
     if chosen == []:  # an empty list in the request would mean all
         return {}
-    answer = await caller.read(
-        lambda c: c.groups.FetchOffsets,
-        pb.FetchOffsetsRequest(group_id=group_id, partitions=chosen),
-        pb.FetchOffsetsResponse,
-    )
+    answer = await fetch_offsets(caller, pb.FetchOffsetsRequest(group_id=group_id, partitions=chosen))
     return {TopicPartition(one.topic, one.partition): committed_of(one.committed) for one in answer.offsets}
 
 
+async def fetch_offsets(caller: AdminCaller, request: pb.FetchOffsetsRequest) -> pb.FetchOffsetsResponse:
+    """Return the answer of the group's coordinator as it is."""
+    return await caller.read(lambda c: c.groups.FetchOffsets, request, pb.FetchOffsetsResponse)
+
+
 async def alter_offsets(
-    caller: AdminCaller, group_id: str, offsets: Mapping[TopicPartition, int | CommitPoint]
+    caller: AdminCaller,
+    group_id: str,
+    offsets: Mapping[TopicPartition, int | CommitPoint],
+    single_run: pb.SingleRun | None = None,
 ) -> list[AlteredOffset]:
     """See `Admin.alter_offsets`."""
     points = [without_note(commit_point(at)) for at in offsets.values()]
     partitions = await _partitions(caller, offsets)
     if not partitions:
         return []
-    request = pb.CommitOffsetsRequest(group_id=group_id)
+    request = pb.CommitOffsetsRequest(group_id=group_id, single_run=single_run)
     for where, point in zip(partitions, points, strict=True):
         request.offsets.add(
             topic_id=where.topic_id,

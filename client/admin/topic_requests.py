@@ -19,6 +19,7 @@ from penstock.client.network.retry import CallRetryPolicy
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.reasons import Reason
+from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import topic_service_pb2
 
@@ -115,6 +116,7 @@ def topic_of(topic: topic_service_pb2.Topic) -> TopicDescription:
         config_of(topic.config),
         tuple(map(_partition, topic.partitions)),
         TopicLineage.parse(topic.lineage),
+        RetentionPause.of(topic.config.explicit),
     )
 
 

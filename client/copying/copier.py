@@ -269,7 +269,9 @@ async def _create(
         config["retention_bytes"] = min(-(-source.config.retention_bytes * len(source.partitions) // count), MAX_OFFSET)
     if min_insync_of_copy(source.config.min_insync_replicas, factor, factor) is None:
         del config["min_insync_replicas"]
-    if pause := await pause_for(admin, source.name, source.config, SystemClock().wall_ms()):
+    if pause := await pause_for(
+        admin, source.name, source.config, SystemClock().wall_ms(), former=source.retention_pause
+    ):
         config["pause"] = pause
     named = await _named_factor(admin, name, factor)
     created = await admin.create_topic(name, count, named, config, validate_only=validate_only)

@@ -10,7 +10,7 @@ from penstock.client.admin import Admin
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.records import Timestamp
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.retention_pause import RetentionPause
+from penstock.protocol.retention_pause import NO_PAUSE, RetentionPause
 
 HEAD_START_PARTS = 10
 """The oldest record stays for at least one part in this many of the retention."""
@@ -21,19 +21,21 @@ LOOKUP_S = 5.0
 
 
 async def pause_for(
-    admin: Admin, topic: str, config: TopicConfig, now_ms: int, away_ms: int = 0
+    admin: Admin, topic: str, config: TopicConfig, now_ms: int, *, former: RetentionPause, away_ms: int = 0
 ) -> RetentionPause | None:
-    """Return the pause that the records of `topic` need under the retention of `config`, or None.
+    """Return the pause that the records of `topic` need under the retention of `config`, or under a later one.
 
-    `away_ms` is how long the records were out of their readers' reach. It raises no error of the cluster.
+    `former` is the pause that they had where they come from. `away_ms` is how long they were out of their readers'
+    reach. It raises no error of the cluster.
     """
-    if "delete" not in config.cleanup_policy or not (config.retention_ms or config.finished_retention_ms):
-        return None
     length_ms = away_ms
-    if config.retention_ms:
+    if "delete" in config.cleanup_policy and config.retention_ms:
+        oldest_ms = await _oldest_ms(admin, topic, now_ms)
+        former = former if oldest_ms < former.end_ms else NO_PAUSE
         first_kept_ms = now_ms - config.retention_ms + config.retention_ms // HEAD_START_PARTS
-        length_ms = max(length_ms, first_kept_ms - await _oldest_ms(admin, topic, now_ms))
-    return RetentionPause(length_ms, now_ms) if length_ms > 0 else None
+        length_ms = max(length_ms, first_kept_ms - former.ages_from(oldest_ms))
+    pause = former.followed_by(length_ms, now_ms)
+    return pause if pause.length_ms else None
 
 
 async def has_overdue(admin: Admin, topic: str, config: TopicConfig, now_ms: int) -> bool:

@@ -223,7 +223,7 @@ async def copy_group(
     offsets = [_clamped(partition, committed, copy) for partition, committed, copy in chosen]
     outcomes: list[tuple[bool, PenstockError | None]]
     try:
-        results = await target.copy_offsets(group.group_id, offsets, final=final)
+        results = await target.copy_offsets(group.group_id, offsets, final=final, single_run=group.single_run)
         outcomes = [(one.kept, error_of(one.error) if one.HasField("error") else None) for one in results]
     except PenstockError as error:
         outcomes = [(False, error)] * len(offsets)
@@ -291,9 +291,10 @@ async def _raise_group(
         for partition, committed in (await target.group_offsets(group_id)).items()
         if committed.offset < starts.get(partition, 0)
     ]
-    results = list(await target.copy_offsets(group_id, offsets, final=False))
+    run = await target.single_run(group_id) if offsets else None
+    results = list(await target.copy_offsets(group_id, offsets, final=False, single_run=run))
     moved = [one for one, result in zip(offsets, results, strict=True) if result.HasField("final_offset")]
-    results += await target.copy_offsets(group_id, moved, final=True)
+    results += await target.copy_offsets(group_id, moved, final=True, single_run=run)
     return [error_of(one.error) for one in results if one.HasField("error")]
 
 

@@ -13,6 +13,7 @@ from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.records import TopicPartition
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
+from penstock.v1.group_service_pb2 import SingleRun
 from penstock.v1.topic_service_pb2 import TopicConfig
 
 NO_EPOCH = -1
@@ -138,6 +139,8 @@ class SourceGroup:
 
     It holds only for a group that was asked for by its id.
     """
+    single_run: SingleRun | None = None
+    """The group's only run, if the source knows that it was used once."""
 
 
 class MirrorSource(Protocol):

@@ -8,7 +8,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
-from penstock.client.admin import quotas
+from penstock.client.admin import groups, quotas
 from penstock.client.admin.access import Acl, acl_message
 from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.admin.topic_config import config_of
@@ -28,6 +28,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import CHOSEN_TOPICS, PROMOTED_AT, WITH_USERS, MirrorSetting
 from penstock.protocol.prefix_quotas import KEYS
 from penstock.protocol.reasons import Reason
+from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import mirror_service_pb2 as pb
@@ -112,7 +113,8 @@ class MirrorTarget(BackupAdmin):
             request.reset.extend(["mirror", CHOSEN_TOPICS, *[WITH_USERS] * topic.follows_users])
             request.config.explicit.append(promoted_from(topic.setting.origin))
             request.config.explicit.extend(one for one in topic.explicit if one.startswith(PROMOTED_AT))
-            if pause := await pause_for(self, topic.name, config_of(topic.config), self.clock.wall_ms()):
+            config, former = config_of(topic.config), RetentionPause.of(topic.explicit)
+            if pause := await pause_for(self, topic.name, config, self.clock.wall_ms(), former=former):
                 request.config.explicit.append(pause.entry)
             if topic.lineage.is_final:
                 request.config.lineage = str(topic.lineage)
@@ -247,8 +249,18 @@ class MirrorTarget(BackupAdmin):
             return ()
         return answer.offsets
 
+    async def single_run(self, group_id: str) -> group_pb.SingleRun | None:
+        """Return the only run of a group, if it is known to have been used once."""
+        answer = await groups.fetch_offsets(self._caller, group_pb.FetchOffsetsRequest(group_id=group_id))
+        return answer.single_run if answer.HasField("single_run") else None
+
     async def copy_offsets(
-        self, group_id: str, offsets: Sequence[pb.CopiedOffset], *, final: bool
+        self,
+        group_id: str,
+        offsets: Sequence[pb.CopiedOffset],
+        *,
+        final: bool,
+        single_run: group_pb.SingleRun | None = None,
     ) -> list[pb.CopiedOffsetResult]:
         """Set offsets of a group. `final` is for the group's move to this cluster: see CopyOffsetsRequest."""
         results: list[pb.CopiedOffsetResult] = []
@@ -257,6 +269,7 @@ class MirrorTarget(BackupAdmin):
                 group_id=group_id,
                 offsets=offsets[first : first + REQUEST_ITEMS],
                 final=final,
+                single_run=single_run,
                 min_metadata_version=self._caller.version,
             )
             answer = await self._caller.change(

@@ -35,6 +35,7 @@ from penstock.protocol.mirror_setting import (
     MirrorOrigin,
     MirrorSetting,
 )
+from penstock.protocol.retention_pause import RETENTION_PAUSED
 from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
@@ -385,6 +386,7 @@ def config_of(
     config, changes = pb.TopicConfig(), config_message(asked)
     config.CopyFrom(source.config)
     config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
+    config.explicit.extend(one for one in source.config.explicit if one.startswith(RETENTION_PAUSED))
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         if minimum := min_insync_of_copy(config.min_insync_replicas, source.replication_factor, replication_factor):

@@ -138,9 +138,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.reason }}"
           description: "`penstock cluster health` says what it means, and what helps."
-      # Every problem and warning, also those of later versions. Leave out what you accept: {reason!~"OPEN_LISTENER"}
+      # Every problem and warning, also those of later versions. Add what you accept: "GROUPS_REMOVED|OPEN_LISTENER"
       - alert: PenstockNeedsAttention
-        expr: max by (job, reason) (penstock_health_problems) > 0
+        expr: max by (job, reason) (penstock_health_problems{reason!~"GROUPS_REMOVED"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:

@@ -112,12 +112,15 @@ def awaits_replicas(config: TopicConfig) -> bool:
 
 
 def awaiting_replicas(config: TopicConfig) -> TopicConfig:
-    """Mark the settings of a new topic. A Kafka client's minimum that was capped to the factor rises with it."""
+    """Mark the settings of a topic. A Kafka client's minimum that was capped to the factor rises with it."""
     minimum = str(config.min_insync_replicas)
     is_capped = config.foreign.get(_OF_KAFKA, minimum) != minimum
     return replace(config, explicit=config.explicit - ({_CHOSEN} if is_capped else set()) | {_AWAITS_REPLICAS})
 
 
-def with_settled_factor(config: TopicConfig) -> TopicConfig:
-    """Return the settings without that mark."""
+def with_settled_factor(config: TopicConfig, factor: int) -> TopicConfig:
+    """Return the settings without that mark, and with as much of a capped minimum as this factor allows."""
+    asked = config.foreign.get(_OF_KAFKA, "")
+    if asked.isdecimal() and _CHOSEN not in config.explicit and min(int(asked), factor) > config.min_insync_replicas:
+        config = with_fixed_minimum(config, min(int(asked), factor))
     return replace(config, explicit=config.explicit - {_AWAITS_REPLICAS})

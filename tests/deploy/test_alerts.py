@@ -366,6 +366,7 @@ CAN_WAIT |= {"VOTER_NOT_ADMITTED", "VOTER_OUTDATED"}
 def problems() -> dict[str, Case]:
     exported = [reason for reason in (*ADVICE, "OF_A_LATER_VERSION") if reason not in NOT_EXPORTED]
     alerts = {reason: {"PenstockNeedsAttention": since(65)} for reason in exported}
+    alerts["GROUPS_REMOVED"] = {}  # it is always on where programs make a group for each run
     for name, (minutes, reasons) in SOONER.items():
         for reason in reasons.split():
             alerts[reason][name] = since(5 + minutes)

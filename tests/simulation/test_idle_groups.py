@@ -3,8 +3,9 @@
 import pytest
 
 from tests.mutation import caught
+from tests.simulation.finishing import ScriptedWorld
 from tests.simulation.idle_groups.mutants import MUTANTS
-from tests.simulation.idle_groups.world import failure_of
+from tests.simulation.idle_groups.world import burst, failure_of
 
 SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed == 7 else pytest.mark.nightly) for seed in range(12)]
 
@@ -18,3 +19,7 @@ def test_offsets_stay_and_only_groups_that_were_used_once_make_room(seed):
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_noticed(mutant):
     assert caught(mutant) is not None
+
+
+def test_a_burst_of_new_groups_gets_the_room_of_idle_ones():
+    assert ScriptedWorld(burst).run().failure is None

@@ -8,9 +8,11 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequenc
 from contextlib import aclosing
 from typing import Any, Literal, TypeVar
 
-from penstock.client.admin import Admin, queues, quotas
+from penstock.client.admin import Admin, groups, queues, quotas
+from penstock.client.admin.groups import AlteredOffset
 from penstock.client.backup.calls.leaders import BackupLeaders
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.formats.backup_format import GroupOffsetBackup
 from penstock.client.backup.plans.backup_plan import ResumePosition
 from penstock.client.consumer.consume_stream import METHOD
 from penstock.client.consumer.cursor import NO_EPOCH
@@ -21,7 +23,7 @@ from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import by_leader, list_offsets, refresh_leaders
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
-from penstock.client.records import Isolation, TopicPartition
+from penstock.client.records import CommitPoint, Isolation, TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.errors import PenstockError
@@ -30,6 +32,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
+from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import queue_service_pb2 as queue_pb
 from penstock.v1 import quota_service_pb2 as quota_pb
 from penstock.v1 import schema_service_pb2 as schema_pb
@@ -303,6 +306,21 @@ class BackupAdmin(Admin):
             )
             kept += answer.kept
         return kept
+
+    async def offsets_to_save(self, group_id: str) -> list[GroupOffsetBackup]:
+        """Return the committed offsets of a group, by topic and partition."""
+        answer = await groups.fetch_offsets(self._caller, group_pb.FetchOffsetsRequest(group_id=group_id))
+        run = (answer.single_run.first_ms, answer.single_run.last_ms) if answer.HasField("single_run") else None
+        return [
+            GroupOffsetBackup(group_id, one.topic, one.partition, one.committed.offset, one.committed.metadata, run)
+            for one in sorted(answer.offsets, key=lambda one: (one.topic, one.partition))
+        ]
+
+    async def restore_offsets(
+        self, group_id: str, offsets: Mapping[TopicPartition, CommitPoint], single_run: group_pb.SingleRun | None
+    ) -> list[AlteredOffset]:
+        """Like `alter_offsets`, for topics that are being restored."""
+        return await groups.alter_offsets(self._caller, group_id, offsets, single_run)
 
     async def export_schemas(self, request: schema_pb.ExportSchemasRequest) -> schema_pb.ExportSchemasResponse:
         """Return a page of the subjects that have changed, with all that was registered before the call."""

@@ -53,13 +53,10 @@ class PositionSaver:
         read: dict[str, list[GroupOffsetBackup]] = {}
 
         async def of(group_id: str) -> None:
-            offsets = {}
+            offsets = []
             with suppress(UnknownGroupError):  # it was deleted meanwhile
-                offsets = await self._cluster.group_offsets(group_id)
-            read[group_id] = [
-                GroupOffsetBackup(group_id, topic, partition, one.offset, one.metadata)
-                for (topic, partition), one in sorted(offsets.items())
-            ]
+                offsets = await self._cluster.offsets_to_save(group_id)
+            read[group_id] = offsets
 
         former: list[GroupOffsetBackup] = []
         try:

@@ -30,19 +30,21 @@ def offsets_at(
     names = {topic_id: name for name, topic_id in ids.items()}
     for exact in found.offsets:
         if (log := LogId(exact.topic_id, exact.partition)) in found.ends and log.topic_id in names:
+            earlier = offsets.get((exact.group_id, log))
+            run = earlier.single_run if earlier is not None and earlier.offset == exact.offset else None
             offsets[exact.group_id, log] = GroupOffsetBackup(
-                exact.group_id, names[log.topic_id], log.partition, exact.offset, exact.metadata
+                exact.group_id, names[log.topic_id], log.partition, exact.offset, exact.metadata, run
             )
     return offsets
 
 
 def former_offsets(former: BackupManifest | None, topics: Iterable[TopicDescription]) -> list[GroupOffsetBackup]:
-    """Return the former backup's offsets in those of its topics that still exist."""
+    """Return the former backup's offsets in those of its topics that still exist. The groups may have run since."""
     if former is None:
         return []
     ids = {one.topic_id.hex() for one in topics}
     names = {one.name for one in former.topics if one.topic_id in ids}
-    return [one for one in former.offsets if one.topic in names]
+    return [replace(one, single_run=None) for one in former.offsets if one.topic in names]
 
 
 def has_outputs_of(former: BackupManifest, found: BackupEnds) -> bool:

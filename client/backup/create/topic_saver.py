@@ -123,6 +123,7 @@ class TopicSaver:
             tuple(self.logs.saved[LogId(topic.topic_id, at)] for at in range(len(topic.partitions))),
             lineage=str(self._leaders.topics.get(topic.topic_id, topic).lineage),
             is_tier=self._destination.is_tier(topic),
+            pause=topic.retention_pause.entry if topic.retention_pause.length_ms else "",
         )
 
     def _note_overtaken(self, extent: PartitionRange) -> None:

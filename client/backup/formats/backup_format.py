@@ -166,6 +166,7 @@ _OPTIONAL = (
     *(("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None)),
     *(("is_tier", False), ("catalog", ""), ("catalog_bytes", 0), ("is_incomplete", False)),
     *(("clusters", ()), ("omitted", None), ("earlier", ()), ("taken_over", "")),
+    *(("pause", ""), ("single_run", None)),
 )
 """The fields that are left out while they have these values, because earlier formats do not have them."""
 _PRIORITIES_LACKING = "its priorities (restore with version 0.21 to keep them)"
@@ -226,6 +227,8 @@ class TopicBackup:
     """The topics that this one continues."""
     is_tier: bool = False
     """Whether nodes read its records by the manifest's catalog, so that a restore can attach them."""
+    pause: str = ""
+    """The entry of its RetentionPause, if its records were restored, promoted or copied before."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +240,8 @@ class GroupOffsetBackup:
     partition: int
     offset: int
     metadata: str
+    single_run: tuple[int, int] | None = None
+    """The times of the group's first and last use, if it had no members and was used once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,13 +400,17 @@ def _manifest(backup: dict[str, Any]) -> BackupManifest:
         BackupManifest,
         backup,
         topics=tuple(map(_topic, backup["topics"])),
-        offsets=tuple(_entry(GroupOffsetBackup, offset) for offset in backup["offsets"]),
+        offsets=tuple(map(_offset, backup["offsets"])),
         queues=tuple(map(_queue, backup.get("queues", ()))),
         inexact=tuple(backup["inexact"]) if "inexact" in backup else None,
         clusters=tuple(backup.get("clusters", ())),
         omitted=tuple(backup["omitted"]) if "omitted" in backup else None,
         earlier=tuple(backup.get("earlier", ())),
     )
+
+
+def _offset(offset: dict[str, Any]) -> GroupOffsetBackup:
+    return _entry(GroupOffsetBackup, offset, single_run=tuple(offset.get("single_run", ())) or None)
 
 
 def _queue(queue: dict[str, Any]) -> QueueBackup:

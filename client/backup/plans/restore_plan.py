@@ -1,6 +1,7 @@
 """Plans a restore: which topics, under which names, and in which steps each log is written. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
@@ -176,7 +177,7 @@ def offsets_for(
     groups: dict[str, list[GroupOffsetBackup]] = {}
     for one in offsets:
         if one.topic in names:
-            renamed = GroupOffsetBackup(one.group, names[one.topic], one.partition, one.offset, one.metadata)
+            renamed = replace(one, topic=names[one.topic])
             groups.setdefault(one.group, []).append(renamed)
     return groups
 

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import copy
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -74,7 +74,9 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
+from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topology import ClusterTopology
+from penstock.v1.group_service_pb2 import SingleRun
 
 GROUPS_AT_ONCE = 16
 
@@ -264,11 +266,11 @@ class RestoreJob:
         if (begun := restore.present.get(target.name)) is not None:  # what that run skipped may be mended by now
             lost += at_risk(target, skips_damaged=SKIPPING in begun.config.restoring)
         config, now_ms = with_damage(lineage_config(target.topic), lost), self._cluster.now_ms()
-        settings, away_ms = (
-            (await self._cluster.describe_topic(target.name)).config,
-            now_ms - restore.manifest.created_ms,
-        )
-        if pause := await pause_for(self._cluster, target.name, settings, now_ms, away_ms):
+        settings = (await self._cluster.describe_topic(target.name)).config
+        if not settings.retention_ms:  # a renamed topic may get that of its original later
+            settings = replace(settings, retention_ms=target.topic.config.get("retention_ms"))
+        former, away_ms = RetentionPause.of([target.topic.pause]), now_ms - restore.manifest.created_ms
+        if pause := await pause_for(self._cluster, target.name, settings, now_ms, former=former, away_ms=away_ms):
             config["pause"] = pause
         await self._cluster.alter_topic(target.name, config, reset=["restoring"])
 
@@ -295,16 +297,15 @@ class RestoreJob:
         return metadata
 
     def _topic_step(self, restore: _Restore) -> _Step:
-        options = restore.options
         new = [target for target in restore.topics if target.name not in restore.present]
 
         async def plan() -> list[str]:
-            await self._create(new, restore.mark, options, validate_only=True)
+            await self._create(new, restore, validate_only=True)
             await self._alter_begun(restore, validate_only=True)
             return [*(target.name for target in restore.topics), *restore.queues.missing_topics]
 
         async def write() -> None:
-            await self._create(new, restore.mark, options, validate_only=False)
+            await self._create(new, restore, validate_only=False)
             await self._alter_begun(restore, validate_only=False)
 
         return _Step(plan, write)
@@ -374,7 +375,7 @@ class RestoreJob:
 
         async def write() -> None:
             for group, offsets in groups.items():
-                await self._commit(group, offsets)
+                await self._commit(group, offsets, self._cluster.now_ms() - restore.manifest.created_ms)
 
         return _Step(plan, write)
 
@@ -412,14 +413,9 @@ class RestoreJob:
             self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
         return tiers.cluster_uuid
 
-    async def _create(
-        self,
-        to_restore: Sequence[TopicToRestore],
-        mark: Callable[[TopicBackup], str],
-        options: RestoreOptions,
-        *,
-        validate_only: bool,
-    ) -> None:
+    async def _create(self, to_restore: Sequence[TopicToRestore], restore: _Restore, *, validate_only: bool) -> None:
+        """Create the topics. They get a pause already, for the operator who keeps what an interrupted restore left."""
+        options, now_ms = restore.options, self._cluster.now_ms()
         brokers = await self._cluster.list_brokers()
         machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
         for target in to_restore:
@@ -428,7 +424,8 @@ class RestoreJob:
             if validate_only and factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
             risk = at_risk(target, skips_damaged=options.skips_damaged)
-            config = with_damage(config_of(target, factor, options.config, mark(topic)), risk)
+            config = with_damage(config_of(target, factor, options.config, restore.mark(topic)), risk)
+            config["pause"] = RetentionPause.of([topic.pause]).followed_by(now_ms - restore.manifest.created_ms, now_ms)
             if options.attaches and has_tier(topic):
                 config["remote_storage"] = True
             named = options.replication_factor or factor_to_name(factor)
@@ -556,12 +553,17 @@ class RestoreJob:
             raise BackupError(f"{text}. Nothing was changed. {_WAYS_OUT}")
         return groups
 
-    async def _commit(self, group: str, offsets: Sequence[GroupOffsetBackup]) -> None:
+    async def _commit(self, group: str, offsets: Sequence[GroupOffsetBackup], away_ms: int) -> None:
+        """Restore a group. Its time in the backup does not count as idle, since it may have run meanwhile."""
+        run = None
+        if len(runs := {one.single_run for one in offsets}) == 1 and (saved := runs.pop()):
+            run = SingleRun(first_ms=saved[0] + max(0, away_ms), last_ms=saved[1] + max(0, away_ms))
         points = {
             TopicPartition(one.topic, one.partition): CommitPoint(one.offset, metadata=one.metadata) for one in offsets
         }
         try:
-            errors = [one.error for one in await self._cluster.alter_offsets(group, points) if one.error is not None]
+            results = await self._cluster.restore_offsets(group, points, run)
+            errors = [one.error for one in results if one.error is not None]
         except PenstockError as error:
             errors = [error]
         if errors:

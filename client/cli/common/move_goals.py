@@ -28,6 +28,7 @@ from penstock.client.cli.common.output import say
 from penstock.client.cli.common.reassignments import carry_out, finish, show_plan, until_moved
 from penstock.client.cli.settings import Settings
 from penstock.protocol.reasons import Reason
+from penstock.protocol.topic_settings import DEFAULT_REPLICATION_FACTOR
 
 MAX_PLANS = 30
 """A command gives up if the cluster changes so fast that this many plans do not reach its goal."""
@@ -215,6 +216,13 @@ class ReplicationFactor(TopicGoal):
     async def plan_for(self, admin: Admin, topic: TopicDescription) -> MovePlan:
         """Return the missing moves."""
         return await admin.plan_replication_factor(topic.name, self.factor)
+
+    async def confirm(self, admin: Admin) -> None:
+        """Tell the cluster that a number below the default is chosen, even if nothing has to move. Then it stays."""
+        topic, first = self.topic, self.topic.partitions[0]
+        if len(first.replicas) == self.factor < DEFAULT_REPLICATION_FACTOR and not first.target:
+            stay = PlannedMove(topic.name, first.partition, first.replicas, first.replicas, 0, topic.topic_id.hex())
+            await admin.apply_plan(MovePlan((stay,)))
 
     def gives_way(self, move: PlannedMove, replicas: tuple[int, ...]) -> bool:
         """Return whether somebody has chosen another number since."""

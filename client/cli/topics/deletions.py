@@ -35,6 +35,20 @@ def _limits(config: TopicConfig) -> tuple[float, float, float, bool]:
     return config.retention_ms or inf, config.retention_bytes or inf, finished_ms, "compact" in policy
 
 
+def _cutoff_ms(age_ms: float) -> int:
+    """Return the time before which records have this age, or will have soon."""
+    return max(0, SystemClock().wall_ms() - int(min(age_ms, MAX_DURATION_MS)) + MARGIN_MS)
+
+
+def _shortened_lag(planned: TopicConfig, present: TopicConfig) -> float:
+    """Return the least of the times for which compaction spares records or tombstones, of those that are lowered."""
+    lags = [
+        (planned.min_compaction_lag_ms, present.min_compaction_lag_ms),
+        (planned.delete_retention_ms, present.delete_retention_ms),
+    ]
+    return min((new for new, old in lags if new < old), default=inf)
+
+
 @dataclass(slots=True)
 class DeletionEstimate:
     """What the `planned` settings of a topic delete beyond what its present ones do."""
@@ -81,7 +95,8 @@ class DeletionEstimate:
         ms, size, finished_ms, compacts = _limits(self.planned.config)
         old_ms, old_size, old_finished_ms, was_compacted = _limits(present)
         self._finished, starts_compacting = finished_ms < old_finished_ms, compacts and not was_compacted
-        if not (starts_compacting or ms < old_ms or size < old_size or self._finished):
+        lag_ms = _shortened_lag(self.planned.config, present) if compacts else inf
+        if not (starts_compacting or lag_ms < inf or ms < old_ms or size < old_size or self._finished):
             return
         self._lines += ["what its queues have finished, even if a group has not read it"] * self._finished
         leaders = {one.partition: one.leader for one in self.planned.partitions if one.leader is not None}
@@ -92,9 +107,10 @@ class DeletionEstimate:
             self.has_finishable = starts != await offsets_at(admin, self.planned.name, "latest", leaders)
         if starts_compacting:
             await self._count_records(admin, leaders, "latest", "all but the latest of each key")
-        elif ms < old_ms:
-            cutoff = Timestamp(max(0, SystemClock().wall_ms() - int(min(ms, MAX_DURATION_MS)) + MARGIN_MS))
-            await self._count_records(admin, leaders, cutoff, "by their age")
+        elif ms < old_ms or lag_ms < inf:
+            cutoff_ms = self.planned.retention_pause.first_kept(_cutoff_ms(ms)) if ms < old_ms else 0
+            how = "by their age" if _cutoff_ms(lag_ms) <= max(0, cutoff_ms) else "by compacting them sooner"
+            await self._count_records(admin, leaders, Timestamp(max(cutoff_ms, _cutoff_ms(lag_ms))), how)
         if size < old_size:
             await self._count_bytes(admin, leaders, int(size), has_age_limit=ms < inf)
 

@@ -76,7 +76,7 @@ class AffectedReaders:
     losses: list[ReaderLoss] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
     read_topics: set[str] = field(default_factory=set)
-    """The topics that a group or a queue is known to read, or that take a queue's dead letters."""
+    """The topics that a group reads, or a queue from their start, or that take a queue's dead letters."""
 
     @property
     def document(self) -> dict[str, Any]:
@@ -100,7 +100,7 @@ async def affected_by(settings: Settings, admin: Admin, deletions: Mapping[str, 
     readers = _TopicReaders(admin, deletions.keys())
     await readers.find(settings.timeout_s * TIMEOUT_SHARE)
     losses = [loss for topic, deletion in deletions.items() for loss in readers.losses(topic, deletion)]
-    return AffectedReaders(sorted(losses, key=lambda loss: loss[:4]), sorted(readers.unknown), readers.used)
+    return AffectedReaders(sorted(losses, key=lambda loss: loss[:4]), sorted(readers.unknown), readers.read)
 
 
 class _TopicReaders:
@@ -117,21 +117,23 @@ class _TopicReaders:
         self._logs: dict[str, dict[int, range]] = {}
         """The offsets of each partition. A deleted topic has no partitions; one that did not answer has no entry."""
         self.unknown: list[str] = []
-        self.used: set[str] = set()
+        self.read: set[str] = set()
 
     async def find(self, timeout_s: float) -> None:
         """Ask the coordinators, and then the leaders of the topics that are in use. Each step has the timeout."""
         self._deadline_s = asyncio.get_running_loop().time() + timeout_s
         await asyncio.gather(self._find_groups(), self._find_queues(), self._check_rights())
-        self.used = {one.topic for group in self._groups for one in group.partitions}
+        self.read = {one.topic for group in self._groups for one in group.partitions}
         for queue in self._all_queues:
-            self.used.update(queue.topics, [queue.settings.dead_letter_topic or ""])
+            from_start = queue.topics if queue.settings.start == "earliest" else ()
+            self.read.update(from_start, [queue.settings.dead_letter_topic or ""])
+        used = self.read.union(*(queue.topics for queue in self._all_queues))
         letters = {name for name in self._topics if origin_topic(name)}
         letters |= {
             _letter_topic(one.summary, name) for one in self._queues for name in self._topics & {*one.summary.topics}
         }
         self._deadline_s = asyncio.get_running_loop().time() + timeout_s
-        await asyncio.gather(*map(self._find_logs, sorted(self.used & self._topics | letters)))
+        await asyncio.gather(*map(self._find_logs, sorted(used & self._topics | letters)))
 
     @asynccontextmanager
     async def _asking(self, question: str) -> AsyncIterator[None]:

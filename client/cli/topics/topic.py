@@ -321,6 +321,8 @@ def alter(  # noqa: PLR0913  the options of the command
     async def once(admin: Admin) -> int:
         if replication_factor is not None:
             goal = ReplicationFactor(await admin.describe_topic(topic_name), replication_factor)
+            if not settings.dry_run:
+                await goal.confirm(admin)
             return await reach(settings, admin, goal, wait=wait)
         changed = await admin.alter_topic(topic_name, values, reset=reset or (), validate_only=True)
         deleted, may_be_unread = await _warn_of_deletions(settings, admin, changed)

@@ -74,4 +74,5 @@ async def _with_offsets(caller: AdminCaller, group_id: str, members: int, *, set
         TopicPartition(one.topic, one.partition): SourceOffset(one.committed.offset, one.committed.metadata)
         for one in answer.offsets
     }
-    return SourceGroup(group_id, members, offsets, request.settled)
+    single_run = answer.single_run if answer.HasField("single_run") else None
+    return SourceGroup(group_id, members, offsets, request.settled, single_run)

@@ -48,14 +48,18 @@ def before_moves(image: MetadataImage, targets: Iterable[controller.PartitionTar
 
 
 def _chooses_fewer(info: PartitionInfo | None, asked: controller.PartitionTarget) -> bool:
-    """A move that keeps the number chooses none. One without replicas cancels the move in progress."""
+    """A move that keeps the number chooses none, unless it was planned to leave the replicas as they are.
+
+    One without replicas cancels the move in progress.
+    """
     if info is None:
         return False
     count = len(asked.replicas or info.original)
-    return count < DEFAULT_REPLICATION_FACTOR and count != len(info.settled)
+    confirms = bool(asked.replicas) and asked.replicas == asked.expected_replicas
+    return count < DEFAULT_REPLICATION_FACTOR and (confirms or count != len(info.settled))
 
 
 def _unmark(topic: TopicInfo) -> pb.MetadataCommand:
-    config = config_record(with_settled_factor(topic.config))
+    config = config_record(with_settled_factor(topic.config, replication_factor(topic.partitions)))
     change = pb.AlterTopicConfig(topic_id=topic.topic_id, config=config, config_epoch=topic.config_epoch)
     return pb.MetadataCommand(alter_topic_config=change)

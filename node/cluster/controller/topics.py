@@ -295,7 +295,12 @@ def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChan
     except topic_config.InvalidConfigError as error:
         raise _invalid_config(error) from error
     mirrors.check_change(topic, altered, request.expected_mirror)
-    config = _storable(image, _as_chosen(altered, request.config))
+    config = _as_chosen(altered, request.config)
+    if topic_rules.awaits_replicas(config) and any(
+        one.startswith("min.insync.replicas=") for one in request.config.explicit
+    ):
+        config = topic_rules.awaiting_replicas(config)
+    config = _storable(image, config)
     _check_queues(image, topic.name, topic.config, config)
     if config == topic.config:
         return TopicChangePlan(None, topic)

@@ -45,7 +45,7 @@ from penstock.node.coordinators.group.offsets.offsets_log import LeadershipProof
 from penstock.node.coordinators.group.offsets.records import ClientAssignedGroupRecord, OffsetCommitValue
 from penstock.node.coordinators.group.offsets.staging import TransactionalOffsetManager
 from penstock.node.coordinators.group.offsets.table import CommittedOffsetTable, StagedOffsetTable
-from penstock.node.coordinators.group.offsets.usage import IDLE_MS, GroupUsage
+from penstock.node.coordinators.group.offsets.usage import IDLE_MS, GroupUsage, Runs
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
@@ -397,6 +397,18 @@ class GroupCoordinator(BaseCoordinator):
             return None
         group = self._unused_group(group_id)
         return None if group is None else self._housekeeping.usage(group)
+
+    def single_run(self, group_id: str) -> pb.SingleRun | None:
+        """Return the only run of a group, for backups and mirrors. None unless it is known to have been used once."""
+        if (usage := self.usage(group_id)) is None or usage.runs is not Runs.ONE:
+            return None
+        return pb.SingleRun(first_ms=usage.first_ms, last_ms=usage.last_ms)
+
+    def is_being_copied(self, group_id: str) -> bool:
+        """Return whether a group has offsets in a topic that is mirrored or being restored."""
+        topics = self._dependencies.image().topics
+        found = (topics.get(partition.topic_id) for partition in self._housekeeping.of_group(group_id))
+        return any(topic is not None and (topic.config.mirror or topic.config.restoring) for topic in found)
 
     def offset_count(self, group_id: str) -> int:
         """Return how many committed offsets a group has."""

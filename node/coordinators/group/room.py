@@ -18,7 +18,7 @@ from penstock.node.coordinators.group.coordinator import (
     GroupCoordinatorDependencies,
 )
 from penstock.node.coordinators.group.membership.core import MEMBER_ITEMS
-from penstock.node.coordinators.group.offsets.usage import DAY_MS, GroupUsage, Runs
+from penstock.node.coordinators.group.offsets.usage import CROWDED_RETENTION_MS, DAY_MS, GroupUsage, Runs
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.count_limits import excess
@@ -29,8 +29,8 @@ from penstock.raft.metadata.prefix_usage import limited_prefixes
 
 LOG = logging.getLogger("penstock.node.coordinators.group.room")
 CHECK_MS = 30_000
-CROWDED_RETENTION_MS = 600_000
-"""Near a limit, a group that has neither members nor offsets is kept only for this long."""
+FULL_CHECK_MS = 500
+"""At a limit, a round also begins this soon after groups have come or gone. New groups wait for it."""
 REPORTED_MS = DAY_MS
 """For how long health tells of a removal."""
 CLUSTER = ""
@@ -51,6 +51,14 @@ def excesses(image: MetadataImage) -> dict[str, int]:
     found = {one: excess(used[one], image.prefix_quotas[one].limits[QuotaKey.GROUPS]) for one in prefixes}
     found[CLUSTER] = excess(len(image.groups), MAX_GROUPS)
     return {prefix: count for prefix, count in found.items() if count}
+
+
+def is_at_limit(image: MetadataImage) -> bool:
+    """Return whether the cluster or a prefix has no room for another group."""
+    prefixes = limited_prefixes(image, QuotaKey.GROUPS)
+    used = Counter(prefix_of(name, prefixes) for name in (image.groups if prefixes else ()))
+    is_full = any(used[one] >= image.prefix_quotas[one].limits[QuotaKey.GROUPS] for one in prefixes)
+    return is_full or len(image.groups) >= MAX_GROUPS
 
 
 def may_remove(usage: GroupUsage, now_ms: int, retention_ms: int) -> bool:
@@ -89,7 +97,9 @@ class GroupRoomMaker:
     ) -> None:
         self._coordinators = coordinators
         self._dependencies = dependencies
-        self._check_ms = 0
+        self._check_ms = self._full_check_ms = 0
+        self._seen: object = None
+        """The groups, quotas and coordinators at the last check for a limit that is reached."""
         self._round: asyncio.Task[None] | None = None
         self._reports: deque[_Report] = deque()
 
@@ -97,9 +107,18 @@ class GroupRoomMaker:
         """Called every few hundred ms. `now_ms`: monotonic time."""
         while self._reports and self._reports[0].at_ms + REPORTED_MS <= now_ms:
             self._reports.popleft()
-        if now_ms >= self._check_ms and (self._round is None or self._round.done()):
+        if (self._round is None or self._round.done()) and (now_ms >= self._check_ms or self._has_filled(now_ms)):
             self._check_ms = now_ms + CHECK_MS
             self._round = asyncio.get_running_loop().create_task(self._make_room())
+
+    def _has_filled(self, now_ms: int) -> bool:
+        """Return whether a limit is reached, and a round may find more than the last. Every node sees that itself."""
+        if now_ms < self._full_check_ms:
+            return False
+        self._full_check_ms, image = now_ms + FULL_CHECK_MS, self._dependencies.image()
+        active = [one.index for one in self._coordinators() if one.state is CoordinatorState.ACTIVE]
+        former, self._seen = self._seen, (list(image.groups), image.prefix_quotas, active)
+        return self._seen != former and is_at_limit(image)
 
     def conditions(self, node_id: int) -> Iterator[HealthCondition]:
         """Yield a warning if groups were removed with their offsets lately."""
@@ -124,7 +143,9 @@ class GroupRoomMaker:
             for name in [one.group_id for one in image.groups_of(coordinator.index) if not one.members]:
                 if name.startswith(prefixes):
                     await self._dependencies.pace.admit(MEMBER_ITEMS + coordinator.offset_count(name))
-                    if (usage := coordinator.usage(name)) is not None and is_removable(usage):
+                    usage = coordinator.usage(name)
+                    # A mirror would bring its copy back at once.
+                    if usage is not None and is_removable(usage) and not coordinator.is_being_copied(name):
                         removable[name], owners[name] = usage, coordinator
         partitions = len(image.topics[image.topic_ids[OFFSETS_TOPIC]].partitions)
         shares = {prefix: -(-count * len(coordinators) // partitions) for prefix, count in crowded.items()}

@@ -479,7 +479,9 @@ class GroupService:
         partitions = {GroupPartition(item.topic_id, item.partition) for item in request.partitions}
         if request.settled:
             await coordinator.settled(request.group_id, partitions or None, SETTLED_SHARE * left_s)
-        return pb.FetchOffsetsResponse(offsets=self._listed(coordinator.offsets(request.group_id, partitions or None)))
+        offsets = self._listed(coordinator.offsets(request.group_id, partitions or None))
+        run = None if partitions else coordinator.single_run(request.group_id)
+        return pb.FetchOffsetsResponse(offsets=offsets, single_run=run)
 
     def _listed(self, offsets: Mapping[GroupPartition, pb.CommittedOffset]) -> list[pb.GroupOffset]:
         topics = self._image.topics

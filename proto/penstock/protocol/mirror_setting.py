@@ -18,7 +18,7 @@ CHOSEN_TOPICS = "mirror.chosen.topics="
 WITH_USERS = "mirror.chosen.users="
 """The prefix of the entry by which a copy remembers that its mirror keeps users in step."""
 MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS, WITH_USERS, RETENTION_PAUSED)
-"""The entries that are no settings. They concern only their own topic, so a mirror does not copy them."""
+"""The entries that are no settings. A mirror copies only the pause, which belongs to the records."""
 
 
 @dataclass(frozen=True, slots=True)

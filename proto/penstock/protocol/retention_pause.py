@@ -32,6 +32,10 @@ class RetentionPause:
         """The entry of TopicConfig.explicit."""
         return f"{RETENTION_PAUSED}{self.length_ms},{self.end_ms}"
 
+    def followed_by(self, length_ms: int, end_ms: int) -> "RetentionPause":
+        """Return one pause for this and a later one. No record counts as older under it than under both."""
+        return RetentionPause(self.length_ms + length_ms, max(self.end_ms, end_ms)) if length_ms > 0 else self
+
     def ages_from(self, timestamp_ms: int) -> int:
         """Return the time from which the age of a record with this timestamp counts."""
         return max(timestamp_ms, min(timestamp_ms + self.length_ms, self.end_ms))

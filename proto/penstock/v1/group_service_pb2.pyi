@@ -757,6 +757,7 @@ class CommitOffsetsRequest(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     OFFSETS_FIELD_NUMBER: _builtins.int
+    SINGLE_RUN_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     member_id: _builtins.str
     """Empty for a commit from outside the group, which is accepted only while the group has no members."""
@@ -765,6 +766,10 @@ class CommitOffsetsRequest(_message.Message):
     """Rises with each commit of the member, so that a delayed commit is refused. 0: not checked."""
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetCommit]: ...
+    @_builtins.property
+    def single_run(self) -> Global___SingleRun:
+        """from a backup; ignored unless all topics are being restored"""
+
     def __init__(
         self,
         *,
@@ -773,14 +778,39 @@ class CommitOffsetsRequest(_message.Message):
         generation: _builtins.int = ...,
         sequence: _builtins.int = ...,
         offsets: _abc.Iterable[Global___OffsetCommit] | None = ...,
+        single_run: Global___SingleRun | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["single_run", b"single_run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "group_id", b"group_id", "member_id", b"member_id", "offsets", b"offsets", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "group_id", b"group_id", "member_id", b"member_id", "offsets", b"offsets", "sequence", b"sequence", "single_run", b"single_run"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CommitOffsetsRequest: _TypeAlias = CommitOffsetsRequest  # noqa: Y015
+
+@_typing.final
+class SingleRun(_message.Message):
+    """The only run of a group that has no members. Near a limit of groups, such a group is removed after 7 idle days."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FIRST_MS_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    first_ms: _builtins.int
+    last_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        first_ms: _builtins.int = ...,
+        last_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_ms", b"first_ms", "last_ms", b"last_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SingleRun: _TypeAlias = SingleRun  # noqa: Y015
 
 @_typing.final
 class CommitOffsetsResponse(_message.Message):
@@ -904,18 +934,24 @@ class FetchOffsetsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     OFFSETS_FIELD_NUMBER: _builtins.int
+    SINGLE_RUN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupOffset]:
         """by topic and partition; those asked for that have none are left out"""
+
+    @_builtins.property
+    def single_run(self) -> Global___SingleRun:
+        """only if all partitions were asked for, and the group is known to have been used once"""
 
     def __init__(
         self,
         *,
         offsets: _abc.Iterable[Global___GroupOffset] | None = ...,
+        single_run: Global___SingleRun | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["single_run", b"single_run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets", "single_run", b"single_run"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,6 +10,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.rpc import status_pb2 as _status_pb2
 from penstock.v1 import access_service_pb2 as _access_service_pb2
+from penstock.v1 import group_service_pb2 as _group_service_pb2
 from penstock.v1 import record_pb2 as _record_pb2
 import builtins as _builtins
 import sys
@@ -248,6 +249,7 @@ class CopyOffsetsRequest(_message.Message):
     OFFSETS_FIELD_NUMBER: _builtins.int
     FINAL_FIELD_NUMBER: _builtins.int
     MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    SINGLE_RUN_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     final: _builtins.bool
     """Set when the group moves to this cluster. Final offsets also replace earlier final ones, and only final ones can
@@ -258,6 +260,10 @@ class CopyOffsetsRequest(_message.Message):
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopiedOffset]:
         """at most 10,000"""
 
+    @_builtins.property
+    def single_run(self) -> _group_service_pb2.SingleRun:
+        """as the source's FetchOffsets has told it"""
+
     def __init__(
         self,
         *,
@@ -265,10 +271,11 @@ class CopyOffsetsRequest(_message.Message):
         offsets: _abc.Iterable[Global___CopiedOffset] | None = ...,
         final: _builtins.bool = ...,
         min_metadata_version: _builtins.int = ...,
+        single_run: _group_service_pb2.SingleRun | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["single_run", b"single_run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["final", b"final", "group_id", b"group_id", "min_metadata_version", b"min_metadata_version", "offsets", b"offsets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["final", b"final", "group_id", b"group_id", "min_metadata_version", b"min_metadata_version", "offsets", b"offsets", "single_run", b"single_run"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

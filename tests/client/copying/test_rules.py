@@ -61,3 +61,10 @@ def test_a_mirror_with_acls_that_renames_dead_letters_denies_the_records_of_thei
     names = {"q.__dead__.pay": "failed"}
     for plan in (plan_acls(found, names), plan_new_topics(found, names, ())):
         assert Acl("User:a", "read", "topic", "failed", denies=True) in plan.acls
+
+
+def test_two_pauses_add_up_and_make_no_record_older():
+    first, second = RetentionPause(30, 100), RetentionPause(20, 140)
+    both = first.followed_by(second.length_ms, second.end_ms)
+    assert (both, first.followed_by(0, 140), first.followed_by(-5, 140)) == (RetentionPause(50, 140), first, first)
+    assert all(both.ages_from(at) >= second.ages_from(first.ages_from(at)) for at in range(200))

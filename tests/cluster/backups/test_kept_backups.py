@@ -258,8 +258,8 @@ async def test_a_restore_that_is_killed_at_any_step_can_be_repeated_beside_the_s
             return step
 
         repository.store.write, repository.store.delete = dying(repository.store.write), dying(repository.store.delete)
-        for name in ("create_topic", "alter_topic", "alter_offsets"):
-            setattr(admin, name, dying(getattr(Admin, name).__get__(admin)))
+        for name in ("create_topic", "alter_topic", "restore_offsets"):
+            setattr(admin, name, dying(getattr(type(admin), name).__get__(admin)))
         job = RestoreJob(admin, repository, ByteRateLimiter(None), float)
         manifest = await job.find_backup(None, RestoreOptions(), validate_only=False)
         await job.run(manifest, RestoreOptions(), validate_only=False)

@@ -6,12 +6,14 @@ import time
 import pytest
 
 from penstock.client import Admin, TopicPartition, blocking
+from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
+from penstock.protocol.retention_pause import RetentionPause
 from tests import nodes
 from tests.cluster.mirrors.test_later_acls import running
 from tests.cluster.topics import test_topic_readers
@@ -99,6 +101,62 @@ def test_a_script_deletes_only_what_was_read(shell, admin, bootstrap, offsets, i
     shell(*alter, *["--yes"] * is_asked)
     assert "deletes" not in shell(*alter), "the same retention again"
     wait_until(lambda: start_of(admin, topic) == 3)
+
+
+def test_each_further_hop_keeps_the_pause_of_restored_records(shell, admin, bootstrap, tmp_path):
+    pause = RetentionPause(9 * DAY_MS, int(time.time() * 1000))
+    source = with_old_records(admin, bootstrap, pause=pause, **WEEK)
+    shell("topic", "copy", source, f"{source}-copy")
+    promoted = asyncio.run(mirrored_copy(bootstrap, source))
+    shell.run("mirror", "promote", promoted, "--force", "--yes", code=None)
+    shell("backup", "create", tmp_path, "--topics", source)
+    shell("backup", "restore", tmp_path, "--topics", source, "--rename", f"{source}={source}-back")
+    assert "deletes" not in shell("topic", "alter", f"{source}-back", "--config", f"retention_ms={7 * DAY_MS}")
+    hops = [admin.describe_topic(name).retention_pause for name in (f"{source}-copy", promoted, f"{source}-back")]
+    assert hops[:2] == [pause, pause]
+    assert pause.length_ms < hops[2].length_ms < pause.length_ms + DAY_MS
+
+
+def test_what_an_interrupted_restore_has_left_has_a_pause(shell, admin, bootstrap, tmp_path, monkeypatch):
+    source = with_old_records(admin, bootstrap)
+    shell("backup", "create", tmp_path, "--topics", source)
+    monkeypatch.setattr("penstock.client.backup.restore.restore_job.RestoreJob._open", lambda *_: asyncio.sleep(0))
+    shell("backup", "restore", tmp_path, "--topics", source, "--rename", f"{source}={source}-back")
+    assert admin.alter_topic(f"{source}-back", reset=["restoring"]).retention_pause.length_ms > 0
+
+
+async def single_run_of(bootstrap, group):
+    async with BackupAdmin(bootstrap) as admin:
+        return {one.single_run for one in await admin.offsets_to_save(group)}
+
+
+def test_a_restored_group_is_still_one_that_was_used_once(shell, admin, bootstrap, tmp_path):
+    topic = with_old_records(admin, bootstrap)
+    admin.alter_offsets(topic, {TopicPartition(topic, 0): 3})
+    ((first_ms, last_ms),) = asyncio.run(single_run_of(bootstrap, topic))
+    shell("backup", "create", tmp_path, "--topics", topic)
+    admin.delete_group(topic)
+    admin.delete_topic(topic)
+    shell("backup", "restore", tmp_path, "--topics", topic)
+    (run,) = asyncio.run(single_run_of(bootstrap, topic))
+    assert run[1] - run[0] == last_ms - first_ms
+    assert run[1] > last_ms, "its time in the backup is not idle"
+
+
+@pytest.mark.parametrize("setting", ["min_compaction_lag_ms", "delete_retention_ms"])
+def test_a_script_does_not_let_compaction_take_unread_records_sooner(shell, admin, bootstrap, setting):
+    topic = admin.create_topic(new_name("keys"), config={"cleanup_policy": "compact", setting: 30 * DAY_MS}).name
+    with blocking.Producer(bootstrap) as producer:
+        producer.send(topic, None, key=b"k", timestamp_ms=int(time.time() * 1000) - 2 * DAY_MS)
+    assert "deletes" not in shell("topic", "alter", topic, "--config", f"{setting}={3 * DAY_MS}")
+    assert "--yes" in shell.run("topic", "alter", topic, "--config", f"{setting}={DAY_MS}", code=2).err
+
+
+def test_a_queue_that_began_at_the_end_has_not_read_older_records(shell, admin, bootstrap):
+    topic = with_old_records(admin, bootstrap)
+    shell("queue", "create", topic, "--topic", topic, "--start", "latest")
+    wait_until(lambda: all(one.start_offset == 3 for one in admin.describe_queue(topic).partitions))
+    assert "--yes" in shell.run("topic", "alter", topic, "--config", f"retention_ms={DAY_MS}", code=2).err
 
 
 @pytest.mark.nightly

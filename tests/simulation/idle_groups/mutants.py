@@ -70,10 +70,11 @@ MUTANTS = [
     ),
     _mutant(
         "renamed groups are new",
-        "a group that has got its offsets from an operator counts as used once after a run",
+        "a group that has got its offsets from an operator counts as used once after a run on the next day",
         AT_QUOTA,
         STAY,
-        Edit(usage, "_was_taken_over", '"" in member_ids or ', ""),
+        Edit(usage, "_was_taken_over", "len(member_ids) > 1", "False"),
+        Edit(usage, "usage_of", 'if "" in member_ids', 'if member_ids == {""}'),
     ),
     _mutant("idle for five days", "groups go too early", AT_LIMIT, STAY, (usage, "IDLE_MS", 5 * usage.DAY_MS)),
     _mutant(

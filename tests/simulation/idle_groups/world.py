@@ -60,6 +60,7 @@ class Course:
         await self.each(self.consume, "ads.twice", "ads.nothing-new", "shop.twice", "shop.monthly")
         await self.each(self.commit, "ads.assigns", "ads.renamed")
         await self.restore("ads.restored")
+        await self.pass_days(1)
         await self.lose_a_coordinator()
         await asyncio.gather(
             self.each(self.consume, "ads.twice", "shop.twice", "ads.renamed"), self.consume("ads.nothing-new", 0)
@@ -190,3 +191,13 @@ def failure_of(seed):
         world = ScriptedWorld(lambda script: Course(script, seed).run())
         world.options = replace(world.options, offsets_partitions=1 + seed // len(NEAR) % 4)
         return world.run().failure
+
+
+async def burst(script):
+    """More new groups come between two regular rounds than the first of them has made room for."""
+    course = Course(script, NEAR.index(TEAM))
+    await script.create(records=50)
+    await script.caller.insist(quota_service_pb2.AlterPrefixQuotaRequest(prefix=TEAM, put={"groups": 10}))
+    await course.each(course.commit, *(f"ads.old-{number}" for number in range(7)))
+    await course.pass_days(9)
+    await course.each(course.consume, *(f"ads.new-{number}" for number in range(9)))

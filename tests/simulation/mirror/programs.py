@@ -67,8 +67,9 @@ class WatchedTarget(MirrorTarget):
                 copy.reports.remove(report)
         return results
 
-    async def copy_offsets(self, group_id, offsets, *, final):
-        return await self._write("offsets", offsets, partial(super().copy_offsets, group_id, offsets, final=final))
+    async def copy_offsets(self, group_id, offsets, *, final, single_run=None):
+        copy = partial(super().copy_offsets, group_id, offsets, final=final, single_run=single_run)
+        return await self._write("offsets", offsets, copy)
 
     async def set_mirror(self, topic, setting):
         await self._process.before_write("settings")

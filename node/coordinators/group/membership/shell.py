@@ -25,6 +25,7 @@ from penstock.node.coordinators.group.membership.join_request import (
     parse_join_start,
 )
 from penstock.node.coordinators.group.membership.outputs import Outputs, encoded_assignment
+from penstock.node.coordinators.group.membership.room_wait import RoomWait
 from penstock.node.coordinators.group.membership.streams import (
     GroupMemberStream,
     JoinStreamReader,
@@ -88,6 +89,7 @@ class GroupChangeSender:
         self._at_limit: dict[str, str] = {}
         """The groups whose last change was refused because of a limit, each with the message that was logged."""
         self._not_created = RateLimitedLogger(_log)
+        self._room_wait = RoomWait()
 
     def close(self) -> None:
         """Let go of the groups' manager. The task of `run` is cancelled already."""
@@ -105,6 +107,11 @@ class GroupChangeSender:
         elif self._at_limit.get(group_id) != result.detail:
             self._at_limit[group_id] = result.detail
             _log.warning("group %r cannot be rebalanced and stays as it is: %s", group_id, result.detail)
+
+    def _waits_for_room(self, change: metadata_pb2.GroupChange, result: Result) -> bool:
+        node = self._dependencies
+        is_new = not change.group_epoch
+        return is_new and self._room_wait.goes_on(change.group_id, result, node.image(), node.now_ms(), node.wall_ms())
 
     def schedule(self, group_id: str) -> None:
         """Ask this group's core for a change soon."""
@@ -154,7 +161,8 @@ class GroupChangeSender:
             _log.info("the changes of %s were not confirmed in time; they are retried", _groups(proposals))
         except Exception:  # noqa: BLE001  the loop must go on, or no group could change any more
             _log.exception("sending the changes of %s failed; they are retried", _groups(proposals))
-        for (core, change), result in zip(proposals, results, strict=True):
+        for (core, change), answer in zip(proposals, results, strict=True):
+            result = None if answer is None or self._waits_for_room(change, answer) else answer  # None is retried
             if result is not None:
                 self._log_refusal(change, result)
             outputs = core.on_answer(result, self._dependencies.now_ms())

@@ -62,6 +62,7 @@ class PendingOffsetCopy(PendingOffsetCommit):
         super().__init__(self.request, CLIENT_ID, wall_ms(), on_settled)
         origin = offsets_pb2.COMMIT_ORIGIN_FINAL if request.final else offsets_pb2.COMMIT_ORIGIN_COPIED
         self.commits = [commit._replace(origin=origin) for commit in self.commits]
+        self.carry(request.single_run)
         self.may_delete = True
         self.kept: dict[int, int | None] = {}
         """The indexes of the offsets that replace nothing, each with the present offset if that is final."""

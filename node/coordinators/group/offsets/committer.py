@@ -98,6 +98,11 @@ class PendingOffsetCommit:
         self._errors: list[PenstockError | None] = [None] * len(self.commits)
         self._unsettled = set(range(len(self.commits)))
 
+    def carry(self, run: pb.SingleRun) -> None:
+        """Store with the offsets that their group was used once where they come from. An invalid run says nothing."""
+        if 0 < run.first_ms <= run.last_ms:
+            self.commits = [commit._replace(single_run=(run.first_ms, run.last_ms)) for commit in self.commits]
+
     def unsettled(self) -> list[int]:
         """Return the indexes of the offsets without a result, in order."""
         return sorted(self._unsettled)
@@ -283,6 +288,8 @@ class OffsetCommitHandler:
             call.may_be_beyond_end, call.may_delete, call.beside_owner = may_be_beyond_end, may_delete, beside_owner
             call.members = self.member_ids(request.group_id)
             call.is_restore = not request.member_id and is_restore(request, self._image().topics)
+            if call.is_restore:
+                call.carry(request.single_run)
             return call
 
         return self.begin(request, new_call, beside_members=beside_members)

@@ -101,6 +101,8 @@ class OffsetCommitValue(NamedTuple):
     """When the partition was first committed, or 0 if that is not known (see usage.py)."""
     first_member_id: str | None = None
     """Who made that commit, unless it was `member_id`."""
+    single_run: tuple[int, int] | None = None
+    """Of a restored or copied offset: the times of the group's first and last use, if it was used once."""
 
 
 class MemberPartitionCount(NamedTuple):
@@ -215,6 +217,7 @@ def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
 
 def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
     offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin, former, *_ = commit
+    run_first_ms, run_last_ms = commit.single_run or (None, None)
     return pb.CommitValue(
         offset=offset,
         leader_epoch=leader_epoch,
@@ -228,6 +231,8 @@ def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
         former=[pb.FormerCommit(member_id=one.member_id, offset=one.offset) for one in former] if former else None,
         first_commit_ms=commit.first_commit_ms,
         first_member_id=commit.first_member_id,
+        run_first_ms=run_first_ms,
+        run_last_ms=run_last_ms,
     )
 
 
@@ -330,6 +335,7 @@ def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
         tuple(FormerCommit(one.member_id, one.offset) for one in message.former) if message.former else (),
         message.first_commit_ms,
         message.first_member_id if message.HasField("first_member_id") else None,
+        (message.run_first_ms, message.run_last_ms) if message.run_last_ms else None,
     )
 
 

@@ -132,8 +132,8 @@ class _GroupOffsetsAndHistory:
     """One group's committed offsets, and the generations in its history."""
 
     commits: dict[GroupPartition, OffsetCommitValue] = field(default_factory=dict)
-    generations: dict[int, int] = field(default_factory=dict)
-    """Generations whose rebalance is in the log, and the number of members in each."""
+    generations: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """Generations whose rebalance is in the log, each with its number of members and its time."""
 
 
 class CommittedOffsetTable:
@@ -169,7 +169,7 @@ class CommittedOffsetTable:
         elif record.rebalance is None:
             group.generations.pop(record.generation, None)
         else:
-            group.generations[record.generation] = len(record.rebalance.members)
+            group.generations[record.generation] = len(record.rebalance.members), record.rebalance.time_ms
         if not group.commits and not group.generations:
             del self._groups[record.group_id]
 
@@ -250,9 +250,10 @@ class CommittedOffsetTable:
         stored = self._groups.get(group.group_id) or _GroupOffsetsAndHistory()
         history = GroupHistory(
             group.generation,
-            stored.generations,
+            {generation: members for generation, (members, _) in stored.generations.items()},
             0 if saved.group is None else saved.group.generation,
             max(group.emptied_ms, saved.saved_ms),
+            min((time_ms for _, time_ms in stored.generations.values()), default=None),
         )
         return usage_of(stored.commits.values(), history)
 

@@ -14,19 +14,21 @@ from penstock.node.coordinators.group.offsets.records import OffsetCommitValue
 DAY_MS = 86_400_000
 IDLE_MS = 7 * DAY_MS
 """A group counts as abandoned after this long without members and commits, unless it was used repeatedly."""
-MEMBERLESS_RUN_MS = 3_600_000
-"""A program that commits without joining shows no runs. Its commits count as one run if they lie within this time."""
+CROWDED_RETENTION_MS = 600_000
+"""Near a limit, a group that has neither members nor offsets is kept only for this long."""
+SHORT_RUN_MS = 3_600_000
+"""All use within this time counts as one run, whoever has joined or committed."""
 SERVICE_MS = DAY_MS
 """A run of this length is that of a service."""
 
 
 class Runs(Enum):
-    """How often a group was used. A run lasts until a member joins after another one has left."""
+    """How often a group was used. A run that is not short lasts until a member joins after another one has left."""
 
     ONE = auto()
     SEVERAL = auto()
     UNKNOWN = auto()
-    """Its offsets came from a backup or a mirror, or its history is incomplete."""
+    """Its history is incomplete, or a backup or a mirror has brought its offsets and no word of a single run."""
 
 
 class GroupUsage(NamedTuple):
@@ -56,6 +58,8 @@ class GroupHistory(NamedTuple):
     client_assigned_generation: int
     """Groups with client-side assignment have no history, and begin no generation when their last member leaves."""
     emptied_ms: int
+    joined_ms: int | None
+    """The time of the earliest generation that the log has."""
 
 
 def with_first_commit(
@@ -79,17 +83,21 @@ def with_first_copy(copy: OffsetCommitValue, replaced: OffsetCommitValue | None)
 
 def usage_of(commits: Collection[OffsetCommitValue], history: GroupHistory) -> GroupUsage:
     """Return how a group that has no members was used."""
+    carried = [one.single_run for one in commits if one.single_run]
+    if carried and len(carried) == len(commits) and not (history.generation or history.client_assigned_generation):
+        return GroupUsage(Runs.ONE, min(run[0] for run in carried), max(run[1] for run in carried), has_offsets=True)
     last_ms = max([history.emptied_ms, *map(_used_ms, commits)])
-    first_ms = min(map(_first_commit_ms, commits), default=last_ms)
+    first_ms = min([history.joined_ms or last_ms, *map(_first_commit_ms, commits)])
+    is_known = bool(first_ms) and len(history.member_counts) == history.generation
     member_ids = {one.member_id for one in commits} | set(map(_first_member_id, commits))
-    if _has_rejoined(history) or _was_taken_over(member_ids, last_ms - first_ms):
-        runs = Runs.SEVERAL
-    elif not first_ms or len(history.member_counts) != history.generation:
-        runs = Runs.UNKNOWN
-    elif "" in member_ids and last_ms - first_ms >= MEMBERLESS_RUN_MS:
-        runs = Runs.SEVERAL
-    else:
+    if is_known and last_ms - first_ms < SHORT_RUN_MS and all(one.first_commit_ms for one in commits):
         runs = Runs.ONE
+    elif _has_rejoined(history) or _was_taken_over(member_ids, last_ms - first_ms):
+        runs = Runs.SEVERAL
+    elif not is_known:
+        runs = Runs.UNKNOWN
+    else:
+        runs = Runs.SEVERAL if "" in member_ids else Runs.ONE
     return GroupUsage(runs, first_ms, last_ms, has_offsets=bool(commits))
 
 

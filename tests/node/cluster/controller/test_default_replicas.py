@@ -6,7 +6,7 @@ import pytest
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.node.cluster.controller.default_replicas import before_moves, next_command
-from penstock.node.cluster.controller.topics import plan_create
+from penstock.node.cluster.controller.topics import plan_alter, plan_create
 from penstock.node.listeners.kafka.admin.topic_settings import change
 from penstock.node.services.health.problems import problems
 from penstock.raft.metadata.topic_rules import with_replication_factor
@@ -55,3 +55,19 @@ def test_only_a_move_to_another_number_below_three_is_a_choice(replicas, is_choi
 def test_the_minimum_of_a_kafka_client_holds_once_it_can(minimum):
     config = cluster(3, config=change([("min.insync.replicas", str(minimum))], 1).config).topics[ID].config
     assert (config.min_insync_replicas, with_replication_factor(config, 1, 3).min_insync_replicas) == (1, minimum)
+
+
+@pytest.mark.parametrize(("expected", "is_choice"), [([1], True), ([], False)])
+def test_a_plan_that_leaves_the_replicas_is_a_choice_but_a_full_list_of_kafkas_tools_is_not(expected, is_choice):
+    target = controller.PartitionTarget(topic_id=ID, replicas=[1], expected_replicas=expected)
+    assert bool(before_moves(cluster(2), [target])) == is_choice
+
+
+@pytest.mark.parametrize("is_altered", [False, True])
+def test_a_minimum_of_three_holds_once_the_topic_has_grown(is_altered):
+    asked = change([("min.insync.replicas", "3")], 1).config
+    image = cluster(3, config={} if is_altered else asked)
+    topic = plan_alter(image, v1.AlterTopicRequest(name="t", config=asked)).topic if is_altered else image.topics[ID]
+    partitions = tuple(replace(one, replicas=(1, 2, 3), isr=(1, 2, 3)) for one in topic.partitions)
+    grown = replace(topic, config=with_replication_factor(topic.config, 1, 3), partitions=partitions)
+    assert next_command(replace(image, topics={ID: grown})).alter_topic_config.config.min_insync_replicas == 3
