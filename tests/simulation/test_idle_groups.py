@@ -2,6 +2,7 @@
 
 import pytest
 
+from penstock.node.coordinators.group.membership import room_wait
 from tests.mutation import caught
 from tests.simulation.finishing import ScriptedWorld
 from tests.simulation.idle_groups.mutants import MUTANTS
@@ -21,5 +22,12 @@ def test_a_deliberate_bug_is_noticed(mutant):
     assert caught(mutant) is not None
 
 
+@pytest.mark.long
 def test_a_burst_of_new_groups_gets_the_room_of_idle_ones():
     assert ScriptedWorld(burst).run().failure is None
+
+
+@pytest.mark.nightly
+def test_the_burst_fails_if_new_groups_do_not_wait(monkeypatch):
+    monkeypatch.setattr(room_wait, "ROOM_WAIT_MS", 0)
+    assert "quota groups=10" in str(ScriptedWorld(burst).run().failure)

@@ -67,7 +67,7 @@ def earlier_offsets(offsets: GroupOffsets, former: BackupManifest | None, found:
     for key, one in offsets.items():
         start = found.ends[key[1]].log_start
         earlier = saved[key] if key in saved and saved[key].offset >= start else _at(one, start)
-        lowered[key] = earlier if earlier.offset < one.offset else one
+        lowered[key] = replace(earlier, single_run=one.single_run) if earlier.offset < one.offset else one
     return lowered
 
 

@@ -143,6 +143,20 @@ def test_a_restored_group_is_still_one_that_was_used_once(shell, admin, bootstra
     assert run[1] > last_ms, "its time in the backup is not idle"
 
 
+async def test_a_mirror_tells_that_a_group_was_used_once(admin, bootstrap, tmp_path):
+    topic = await asyncio.to_thread(with_old_records, admin, bootstrap)
+    with nodes.running(nodes.formatted(tmp_path, make_plan(free_ports(2)))) as site:
+        async with BackupAdmin(bootstrap) as there, MirrorTarget(site.bootstrap) as target:
+            await there.alter_offsets(topic, {TopicPartition(topic, 0): 3})
+            (saved,) = await there.offsets_to_save(topic)
+            source = PenstockSource(there)
+            async with running(MirrorRunner(source, target, MirrorOptions(TopicSelection([topic])), print)):
+                await poll_until(lambda: target.committed_offsets(topic))
+            await source.close()
+            run = await target.single_run(topic)
+    assert (run.first_ms, run.last_ms) == saved.single_run
+
+
 @pytest.mark.parametrize("setting", ["min_compaction_lag_ms", "delete_retention_ms"])
 def test_a_script_does_not_let_compaction_take_unread_records_sooner(shell, admin, bootstrap, setting):
     topic = admin.create_topic(new_name("keys"), config={"cleanup_policy": "compact", setting: 30 * DAY_MS}).name

@@ -732,6 +732,15 @@ async def test_a_group_that_makes_room_with_its_offsets_is_reported(
     assert not list(room.conditions(1))
 
 
+@pytest.mark.parametrize("mark", [{}, {"mirror": "m"}, {"restoring": "b"}])
+async def test_a_group_is_being_copied_while_its_topic_is(node: Node, mark: dict[str, str]) -> None:
+    node.partition.holds(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4)))
+    image = image_of(groups="g")
+    topic = image.topics[PARTITION.topic_id]
+    topics = {**image.topics, topic.topic_id: replace(topic, config=replace(topic.config, **mark))}
+    assert (await leading(node, replace(image, topics=topics))).is_being_copied("g") == bool(mark)
+
+
 async def test_the_producers_of_a_group_are_counted(node: Node) -> None:
     coordinator = await staged(node, 9)
     await node.coordinators.end_transaction("g", STAGED, committed=True)

@@ -38,6 +38,7 @@ COMMITS = st.builds(
     st.lists(st.builds(FormerCommit, TEXTS, UNSIGNED), max_size=2).map(tuple),
     UNSIGNED,
     st.none() | TEXTS,
+    st.none() | st.tuples(UNSIGNED, st.integers(1, 2**63 - 1)),
 )
 PARTITIONS = st.builds(GroupPartition, st.binary(min_size=16, max_size=16), st.integers(0, 2**32 - 1))
 REBALANCES = st.builds(
