@@ -113,6 +113,7 @@ class Course:
         await self.s.caller.insist(topic_service_pb2.CreateTopicRequest(name="restored", config={"restoring": "b"}))
         self.note_run(name)
         await self.commit(name, "restored", step=0)
+        await self.s.caller.insist(topic_service_pb2.AlterTopicRequest(name="restored", reset=["restoring"]))
 
     # ---- faults and time
 

@@ -288,7 +288,7 @@ class OffsetCommitHandler:
             call.may_be_beyond_end, call.may_delete, call.beside_owner = may_be_beyond_end, may_delete, beside_owner
             call.members = self.member_ids(request.group_id)
             call.is_restore = not request.member_id and is_restore(request, self._image().topics)
-            if call.is_restore:
+            if call.is_restore and isinstance(request, pb.CommitOffsetsRequest):
                 call.carry(request.single_run)
             return call
 

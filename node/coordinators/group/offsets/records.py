@@ -217,7 +217,7 @@ def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
 
 def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
     offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin, former, *_ = commit
-    run_first_ms, run_last_ms = commit.single_run or (None, None)
+    run_first_ms, run_last_ms = commit.single_run or (0, 0)
     return pb.CommitValue(
         offset=offset,
         leader_epoch=leader_epoch,
