@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from penstock.client.admin.topic_config import config_message, config_of
 from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, DiskReadError
 from penstock.client.backup.formats.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
@@ -58,7 +59,7 @@ class MemoryCluster:
         ]
 
     async def describe_topic(self, _name: str) -> SimpleNamespace:
-        return SimpleNamespace(config=SimpleNamespace(cleanup_policy="none"))
+        return SimpleNamespace(config=config_of(config_message({"cleanup_policy": "none"})))
 
     def now_ms(self) -> int:
         return 0
