@@ -6,10 +6,10 @@ They also share one `Separation`, which lets suspects run alone. Only the client
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sized
 from contextlib import suppress
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from penstock.client import ClientClosedError, PenstockError, blocking
 from penstock.client.blocking.base import soon
@@ -54,11 +54,14 @@ _NO_TOPIC = pb.GetMetadataRequest(topics=pb.TopicSelection(names=("",)))
 class Readers:
     """The queue readers of one channel. Threads may share it. After `close`, its calls raise ClientClosedError."""
 
+    active_tasks: ClassVar[Sized] = ()
+    """The tasks that a worker of Celery runs. With early acks, they hold no leases."""
+
     def __init__(self, cluster: Cluster) -> None:
         self._consumer: blocking.Consumer[bytes, bytes] = cluster.consumer()
         runtime = self._consumer._runtime  # noqa: SLF001 - programs have no need of this
         self._session, self._config = runtime.session, runtime.settings.config
-        self._separation = Separation()
+        self._separation = Separation(lambda: len(self.active_tasks))
         self._readers: list[QueueReader] = []
         self._live: tuple[str, ...] = ()
         """The addresses of the nodes that were not fenced at the last look."""

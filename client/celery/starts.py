@@ -16,6 +16,7 @@ from kombu.asynchronous import get_event_loop
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
 from penstock.client.celery.log import LOG
+from penstock.client.celery.readers import Readers
 from penstock.client.celery.revoked import SINCE, earliest_ms
 from penstock.client.clock import SystemClock
 from penstock.client.consumer.queue.jobs import Lease
@@ -38,9 +39,10 @@ _next_warning_s = 0.0
 
 
 def install() -> None:
-    """Wrap Celery's methods. Call it once."""
+    """Wrap Celery's methods, and let the readers see its running tasks. Call it once."""
     Request.revoked = _revoked
     BasePool.apply_async = _apply_async
+    Readers.active_tasks = state.active_requests
 
 
 def is_over(lease: Lease, now_ms: int) -> bool:

@@ -1,12 +1,14 @@
 """What `process`, polls and Celery do after kills, and with jobs that kill."""
 
+import asyncio
+import contextlib
 import random
 from functools import partial
 
 import pytest
 
 from penstock.client import DeadLetter, Retry
-from penstock.client.consumer.queue.core import DONE, WorkerCore
+from penstock.client.consumer.queue.core import DONE, UNTOUCHED, WorkerCore
 from penstock.client.consumer.queue.suspects import ALONE_MS, Separation
 from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
@@ -54,6 +56,7 @@ def with_suspects(count, lost, jobs=200, **settings):
 def run_nightly(world, program, new_jobs=10):
     world.run_once(program)
     world.run(45)
+    world.restart()
     world.send(new_jobs)
     world.run(1)
 
@@ -81,6 +84,33 @@ def test_it_finds_a_job_that_kills_it_although_new_jobs_keep_coming(name, max_de
     for _ in range(3):
         run_nightly(world, SCHEDULED[name], new_jobs=0)
     assert (world.jobs - world.done, world.given_up) == ({bad}, {bad})
+
+
+@pytest.mark.parametrize(("max_deliveries", "deaths"), [(2, 1), (3, 2), (5, 4), (5, 6)])
+def test_so_does_a_scheduled_process_that_runs_for_a_fixed_time(max_deliveries, deaths):
+    async def program(worker):
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(process(worker, slots=50), 55)
+
+    world = World({"a": 100}, seconds=lambda _: 10, max_deliveries=max_deliveries)
+    world.kill(program, deaths, after_s=2)
+    run_nightly(world, program)
+    world.run_once(program)
+    assert (world.done, world.given_up) == (world.jobs, set())
+
+
+@pytest.mark.parametrize("every", [7, 14])
+def test_a_nightly_worker_with_a_bad_row_now_and_then_loses_no_good_job(every):
+    world, rng = World({"a": 0}, seconds=lambda _: 0.01), random.Random(2)
+    for night in range(40):
+        if night % every == 0:
+            world.fatal["a", 30 * night + rng.randrange(30)] = 0
+        world.send(30)
+        run_nightly(world, scheduled, new_jobs=0)
+    for _ in range(100):
+        if not world.is_finished:
+            run_nightly(world, scheduled, new_jobs=0)
+    assert (world.jobs - world.done, world.given_up) == (set(world.fatal), set(world.fatal))
 
 
 # ---- workers that collect batches
@@ -267,6 +297,8 @@ def bad_day(program, seed):
     settings = {"max_deliveries": max_deliveries, "keys": keys}
     world = World(counts, seed, seconds=seconds.get, fatal=fatal, **settings)
     world.kill(program, rng.randint(0, min(2, max_deliveries - 2)), scale / 2)
+    for _ in range(rng.choice([0, 3, 10])):
+        world.scheduler.after(rng.uniform(0, 300), world.restart)
     return world.supervise(program, workers) ^ fatal.keys()
 
 
@@ -309,6 +341,68 @@ def test_with_one_delivery_no_job_is_given_up_before_it_was_started(program):
 def test_a_last_delivery_outlives_a_new_job_that_kills_a_worker_that_polls():
     world = with_suspects(1, 4, jobs=2, fatal={("a", 1): 0.5})
     assert world.supervise(pool) == {("a", 1)}
+
+
+@pytest.mark.parametrize("program", [extended_pool, process, celery], ids=["pool", "process", "celery"])
+def test_a_long_job_outlives_any_number_of_new_jobs_that_kill(program):
+    world = World({"a": 1}, seconds=lambda _: 280, fatal={("a", offset): 0.5 for offset in range(1, 7)})
+    for number in range(6):
+        world.scheduler.after(1 + 130 * number, partial(world.send, 1))
+    world.jobs |= world.fatal.keys()
+    assert world.supervise(program, limit_s=9_000) == world.fatal.keys()
+
+
+@pytest.mark.parametrize("name", ["auto_extend_ms", "process"])
+def test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs(name):
+    world = World({"a": 100_000}, seconds=lambda job: 40 + job[1] % 3 * 35, fatal={("a", 0): 0.5})
+    world.lose(2, 5)
+    world.stands["a"].take(2, lease_ms=5_000, is_batch=True, needs_more=True)
+    world.stands["a"].take(1, lease_ms=5_000)
+    worker = Worker(world, partial(ALL[name], slots=3))
+    world.run(600, lambda: world.given_up)
+    worker.kill()
+    assert world.given_up == {("a", 0)}
+
+
+def test_a_new_coordinator_blames_no_job_whose_lease_is_the_last_of_its_worker():
+    world = with_suspects(1, 4, jobs=2)
+    stand = world.stands["a"]
+    stand.take(1, is_batch=True, lease_ms=20_000)
+    stand.take(1, is_batch=True, lease_ms=5_000)
+    world.run(10)
+    world.restart()
+    world.run(30)
+    assert world.supervise(process) == set()
+
+
+@pytest.mark.parametrize("acks_late", [False, True])
+@pytest.mark.parametrize("after_s", [20, 60])
+def test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for(acks_late, after_s):
+    world = World({"a": 1, "b": 1}, fatal={("b", 0): after_s}, max_deliveries=3)
+    world.lose(1, 1)
+    world.stands["a"].take(lease_ms=8_000)
+    world.done.add(("b", 0))  # an early ack ends it
+    assert world.supervise(partial(celery, slots=1, acks_late=acks_late), limit_s=600) <= {("b", 0)}
+
+
+def test_a_last_delivery_that_postpones_itself_runs_alone_only_once():
+    async def program(worker):
+        async def work(job):
+            if job.offset:
+                await usual(job)
+            else:
+                reader.settle_by_hand([job], UNTOUCHED, 2_000)
+
+        usual, worker.work, reader = worker.work, work, worker.reader()
+        worker.reader = lambda: reader
+        await process(worker)
+
+    world = with_suspects(1, 4, jobs=1_000, seconds=lambda job: 1 + job[1] % 10)
+    worker = Worker(world, program)
+    for _ in range(10):
+        world.run(3.3)
+        assert len(worker.running) >= 15
+    worker.kill()
 
 
 def test_so_does_one_that_is_done_just_before_a_task_of_another_queue_kills():
@@ -397,7 +491,7 @@ MUTANTS = {
         test_the_jobs_beside_one_that_kills_keep_all_their_attempts,
         *(QueuePartition, "_lose", "entry.deliveries - 1", "entry.deliveries"),
     ),
-    "no worker is trusted": SourceMutant(RECOVERS, Suspects, "on_new_worker", "self._has_survivor", "False"),
+    "no worker is trusted": SourceMutant(RECOVERS, Suspects, "on_new_worker", "self.has_survivor", "False"),
     "a batch of suspects is not filled up": SourceMutant(
         RECOVERS, Queue, "_serve_suspects", "delivery.jobs and delivery.jobs_left", "False"
     ),
@@ -411,9 +505,18 @@ MUTANTS = {
         test_a_last_delivery_outlives_a_new_job_that_kills_a_worker_that_polls,
         *(Suspects, "on_lost", "loss.jobs == 1", "True"),
     ),
-    "a new job may be to blame twice": SourceMutant(
-        test_a_last_delivery_outlives_a_new_job_that_kills_a_worker_that_polls,
-        *(Suspects, "on_lost", "needs_limit = loss.is_narrowest or", "needs_limit = False or"),
+    "new jobs join an accused one": SourceMutant(
+        partial(test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs, "auto_extend_ms"),
+        *(Suspects, "must_wait", "or request.worker in self.on_trial", ""),
+    ),
+    "no worker makes room for it": SourceMutant(
+        partial(test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs, "auto_extend_ms"),
+        *(Suspects, "must_wait", "is_next or ", ""),
+    ),
+    "a new coordinator trusts nobody": SourceMutant(RECOVERS, Suspects, "on_loaded", "), has_survivor", "), False"),
+    "jobs of other queues are never to blame": SourceMutant(
+        partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, True, 60),
+        *(Suspects, "on_lost", " and not holding.is_excused", ""),
     ),
     "others start beside a last delivery": SourceMutant(
         test_a_last_delivery_runs_beside_no_task_of_another_queue,

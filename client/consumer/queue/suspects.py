@@ -7,6 +7,7 @@ Invariant: in a worker of several queues, only the queue that has the turn asks 
 holds two jobs that must run alone.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from penstock.client.consumer.queue.core import NEVER_MS, UNTOUCHED, WorkerCore
@@ -31,7 +32,9 @@ class Ask(NamedTuple):
 class Separation:
     """Makes room for the jobs that must run alone, among all queues of one worker. Times are monotonic."""
 
-    def __init__(self) -> None:
+    def __init__(self, count_tasks: Callable[[], int] = lambda: 0) -> None:
+        self._count_tasks = count_tasks
+        """Counts what the program runs, since a task that was acknowledged early holds no lease."""
         self.turn: WorkerCore | None = None
         self._cores: list[WorkerCore] = []
         self._alone: tuple[WorkerCore, Lease] | None = None
@@ -61,16 +64,17 @@ class Separation:
         if self._is_alone(now_ms):
             return None
         if self.turn is None:
-            return Ask(is_busy=len(self._cores) > 1 or core.held > 0)
+            return Ask(is_busy=len(self._cores) > 1 or not self._is_empty())
         if self.turn is not core:
             self._ignored_ms = min(self._ignored_ms, now_ms)
             if now_ms >= self._ignored_ms + IGNORED_MS:
                 self.turn = None
             return None
         self._ignored_ms = NEVER_MS
-        if self._has_room(now_ms):
+        has_room = self._has_room(now_ms)
+        if self._is_empty():
             return Ask(most_wait_ms=0)
-        return Ask(is_busy=True, most_wait_ms=0) if now_ms >= self._probe_ms else None
+        return Ask(is_busy=True, needs_more=has_room, most_wait_ms=0) if now_ms >= self._probe_ms else None
 
     def ask_for_batch(self, core: WorkerCore, now_ms: int, wait_ms: int) -> Ask | None:
         """Like `ask`, for a program that polls. If it needs more, its leases are renewed once, for the work."""
@@ -123,13 +127,16 @@ class Separation:
         return self._alone is not None and self._alone[0] is not core
 
     def _count_running(self) -> int:
-        return sum(len(core.started) for core in self._cores)
+        return sum(len(core.started) for core in self._cores) + self._count_tasks()
+
+    def _is_empty(self) -> bool:
+        return not (any(core.held for core in self._cores) or self._count_tasks())
 
     def _has_room(self, now_ms: int) -> bool:
         """Return whether the worker has no jobs, or only such that may run for hours or wait for another job."""
         if (running := self._count_running()) != self._running:
             self._running, self._changed_ms = running, now_ms
-        if not any(core.held for core in self._cores):
+        if self._is_empty():
             return True
         youngest = (next(reversed(core.started.values())).began_ms for core in self._cores if core.started)
         is_still = now_ms >= max(self._changed_ms, *youngest, 0) + ALONE_MS

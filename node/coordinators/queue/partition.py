@@ -137,10 +137,8 @@ class Entry:
     """Its latest delivery was lost, so the job may be what crashes workers."""
     limit: int = 0
     """For a suspect: how many suspects a worker may hold with it. 0 is no limit."""
-    is_accused: bool = False
-    """For a suspect: its last delivery was lost once with no other suspect that is kept apart. It is not stored."""
     turn: int = 0
-    """For a suspect: lower turns are delivered first. This is not stored either."""
+    """For a suspect: lower turns are delivered first."""
     letter: LetterPlace | None = None
     """The dead letter by which a retry has opened it. That has its content if the record is deleted."""
     due_ms: int = 0
@@ -320,7 +318,8 @@ class QueuePartition:
         lease = entry.lease
         if lease is None or not (lease.number == number if number else by_member and lease.worker == worker):
             return LOST  # rule 49
-        if entry.is_suspect and action in _VERDICTS and reason != UNSETTLED_REASON:
+        is_postponed = action == UNTOUCHED and delay_ms > 0  # unlike a job that was never begun, it has a delay
+        if entry.is_suspect and (action in _VERDICTS or is_postponed) and reason != UNSETTLED_REASON:
             self.queue.suspects.on_survived(entry, lease.worker)
             self._note(offset)
         if action == DONE:

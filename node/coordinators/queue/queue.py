@@ -29,6 +29,7 @@ from penstock.node.coordinators.queue.partition import (
     STEP_CHANGES,
     CoordinatorContext,
     Delivery,
+    Entry,
     Lease,
     Parcel,
     QueueContext,
@@ -53,6 +54,8 @@ READ_WAIT_MS = 2_000
 """A call without settlements waits this long for existing jobs that are being read, even if it asked for less."""
 FILL_WAIT_MS = 250
 """For so long, a batch of suspects waits for the jobs that are being read."""
+PAUSE_MS = 250
+"""A call that gets nothing for the sake of an accused job is answered after this time, and its worker asks again."""
 WAKE_MS = 50
 """How long jobs wait for the workers whose watches they have ended, before they end as many again."""
 WAITING_CALLS = 10_000
@@ -173,6 +176,7 @@ class Queue:
         self._assigned: QueueInfo | None = None  # the settings whose priorities all partitions have
         self._awaited: dict[Selection, None] = {}  # the selections with waiting calls
         self._watched: dict[Selection, None] = {}  # the selections with watches
+        self._paused: dict[WorkerCall, None] = {}  # the calls that only wait for PAUSE_MS
         self._waiting = 0  # the number of waiting calls and watches
         self._sending = 0  # the number of parcels being published
         self._refused: dict[Parcel, int] = {}
@@ -196,7 +200,7 @@ class Queue:
     def waiting_calls(self) -> list[WorkerCall]:
         """Return the calls that wait for jobs, including watches."""
         watches = [call for selection in self._watched for call in selection.watches]
-        return [call for selection in self._awaited for call in selection.waiting] + watches
+        return [call for selection in self._awaited for call in selection.waiting] + watches + list(self._paused)
 
     def check_unused(self, *, with_letters: bool = True) -> None:
         """Raise QUEUE_IN_USE if the queue has workers, leases or unwritten dead letters."""
@@ -381,13 +385,26 @@ class Queue:
         wait_ms = request.wait_ms if request.yield_ms is None else min(request.wait_ms, request.yield_ms)
         call.timer_ms = self._waits.add(call, call.arrived_ms + wait_ms)
 
+    def _pause(self, selection: Selection, call: WorkerCall) -> None:
+        """Let a call wait without jobs. An answer at once would make its worker ask without end."""
+        now_ms, until_ms = self._coordinator.now_ms, call.arrived_ms + call.request.wait_ms
+        if until_ms <= now_ms:
+            self._answer(call)
+            return
+        self._end_wait(call)
+        call.selection, self._paused[call] = selection, None
+        self._waiting += 1
+        call.timer_ms = self._waits.add(call, min(until_ms, now_ms + PAUSE_MS))
+
     def on_waited(self, call: WorkerCall) -> None:
         """A timer of a call is due, and this step has had no job for it."""
         request, selection = call.request, call.selection
         if selection is None:
             return
         waited_ms = self._coordinator.now_ms - call.arrived_ms
-        if request.is_watch:
+        if call in self._paused:
+            self._answer(call)
+        elif request.is_watch:
             if waited_ms < request.wait_ms:
                 call.timer_ms = self._waits.add(call, call.arrived_ms + request.wait_ms)
             else:
@@ -427,6 +444,9 @@ class Queue:
         selection.used_ms = self._coordinator.now_ms
         if call.request.worker:
             self.workers[call.request.worker] = selection.used_ms
+        if call in self._paused:
+            del self._paused[call]
+            return
         if call.request.is_watch:
             del selection.watches[call]
             if not selection.watches:
@@ -507,6 +527,9 @@ class Queue:
         if context.priorities > 1:
             self.priorities.begin_step()
         self._serve_suspects()
+        for selection in list(self._awaited) if context.suspects.on_trial else ():
+            for call in [call for call in selection.waiting if context.suspects.must_wait(call.request)]:
+                self._pause(selection, call)
         if context.priorities > 1:
             self._serve_by_priority()
             return
@@ -516,18 +539,21 @@ class Queue:
 
     def _serve_suspects(self) -> None:
         """Give the suspects that are kept apart to the calls that may have them. They go before other jobs."""
-        offering = self.context.offering_suspects
+        offering, suspects = self.context.offering_suspects, self.context.suspects
         for selection in list(self._awaited) if offering else ():
             partitions = self._with_suspects(selection)
             for call in list(selection.waiting) if partitions else ():
                 if self._awaits_reads(selection, call):
                     continue
                 delivery = self._new_delivery(call, call.request.max_jobs)
-                for partition in sorted(partitions, key=_first_place):
-                    self._give_suspects(partition, call.request, delivery)
-                if delivery.jobs and delivery.jobs_left and not self.context.suspects.is_on_trial(call.request.worker):
+                refused = [
+                    self._give_suspects(one, call.request, delivery) for one in sorted(partitions, key=_first_place)
+                ]
+                if delivery.jobs and delivery.jobs_left and not suspects.holds_only_last(call.request.worker):
                     self._fill_up(selection, call, delivery)
-                self._deliver(selection, call, delivery)
+                is_answered = self._deliver(selection, call, delivery)
+                if not is_answered and any(suspects.must_wait(call.request, entry) for entry in refused):
+                    self._pause(selection, call)
         for partition in [partition for partition in offering if not partition.suspects]:
             del offering[partition]
             self.context.to_plan[partition] = None
@@ -549,15 +575,22 @@ class Queue:
         highest = max((one.priority for one in (*partitions, *with_jobs)), default=0)
         return [one for one in partitions if one.priority == highest]
 
-    def _give_suspects(self, partition: QueuePartition, request: WorkerRequest, delivery: Delivery) -> None:
-        """Add a partition's suspects to a delivery."""
+    def _give_suspects(self, partition: QueuePartition, request: WorkerRequest, delivery: Delivery) -> Entry | None:
+        """Add a partition's suspects to a delivery. Return the next one if the worker may not have it."""
         suspects = self.context.suspects
-        while delivery.jobs_left and (entry := partition.next_suspect()) and suspects.admits(request, entry):
-            delivery.is_suspect = not request.is_batch and suspects.is_last(entry)
-            if not (delivery.is_suspect and request.is_busy) and not partition.give(entry, delivery):
-                return
+        while delivery.jobs_left and (entry := partition.next_suspect()):
+            if not suspects.admits(request, entry):
+                return entry
+            delivery.is_suspect = suspects.runs_alone(request, entry)
+            lacks_room = request.is_busy and (suspects.is_accused(entry) or not request.needs_more)
+            if not (delivery.is_suspect and lacks_room):
+                if not partition.give(entry, delivery):
+                    break
+                if request.is_busy:
+                    suspects.excuse(request.worker)
             if not request.is_batch:
                 delivery.jobs_left = 0
+        return None
 
     def _fill_up(self, selection: Selection, call: WorkerCall, delivery: Delivery) -> None:
         """Add other jobs to a batch of suspects, since a scheduled worker may ask only once."""

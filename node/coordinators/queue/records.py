@@ -19,10 +19,10 @@ from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, 
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
-_Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, bool, str, TopicPartition | None]
+_Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, int, bool, str, TopicPartition | None]
 _Alike: TypeAlias = tuple[int, Lease | None, Parcel | None, _Troubles]
 """The state by which entries are grouped in a record, so that it is written once for each group."""
-_NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, False, "", None)
+_NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, 0, False, "", None)
 
 
 def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
@@ -30,7 +30,7 @@ def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
     context = queue.context
     if not (context.dirty or queue.changed_topics or queue.changed_retried):
         return
-    change = record.queues.add(queue_id=queue.info.queue_id)
+    change = record.queues.add(queue_id=queue.info.queue_id, has_survivor=context.suspects.has_survivor)
     for name in queue.changed_topics:
         topic_id, source = queue.topics.get(name, (b"", b""))
         change.topics.add(name=name, topic_id=topic_id, source=source)
@@ -59,6 +59,7 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
                 entry.is_suspect,
                 entry.lost,
                 entry.limit,
+                entry.turn,
                 entry.due_ms,
                 entry.backoff_ms,
                 entry.is_dated,
@@ -89,6 +90,7 @@ def _write_troubles(entries: list[Entry], group: pb.QueueLogEntries) -> None:
     entry = entries[0]
     group.has_expired, group.due_ms, group.reason = entry.has_expired, entry.due_ms, entry.reason
     group.suspect, group.lost_deliveries, group.suspect_limit = entry.is_suspect, entry.lost, entry.limit
+    group.suspect_turn = entry.turn
     if entry.backoff_ms:
         group.backoff_ms, group.is_dated = entry.backoff_ms, entry.is_dated
     if entry.letter is not None:
@@ -114,6 +116,7 @@ class SharedEntryState(NamedTuple):
     """The length of the back-off, and whether the wall time was known when it began (`Entry.is_dated`)."""
     lost: int
     limit: int
+    turn: int
     letter: LetterPlace | None = None
     """The only part that entries do not share."""
 
@@ -141,6 +144,7 @@ class StoredQueue:
     partitions: dict[TopicPartition, StoredPartition] = field(default_factory=dict)
     """The partitions, including those of topics that were forgotten or deleted."""
     retried: dict[TopicPartition, int] = field(default_factory=dict)  # see Queue.retried
+    has_survivor: bool = False  # see Suspects
 
 
 RESTATING_RECORDS = 5_000
@@ -180,6 +184,7 @@ class QueueLogTable:
         self.metadata_version = max(self.metadata_version, record.metadata_version)
         for change in record.queues:
             queue = self.queues.setdefault(change.queue_id, StoredQueue())
+            queue.has_survivor = change.has_survivor
             for topic in change.topics:
                 queue.topics[topic.name] = QueueTopic(topic.topic_id, topic.source)
                 if not topic.topic_id:
@@ -211,6 +216,7 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
             (group.backoff_ms, group.is_dated),
             group.lost_deliveries,
             group.suspect_limit,
+            group.suspect_turn,
         )
         hashes = group.key_hashes or [0] * len(group.offsets)
         for offset, *size_hash_time in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
@@ -252,6 +258,8 @@ def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Itera
                 yield from _load_partition(partition, stored_partition)
             else:
                 uncertain[partition] = stored_partition
+    entries = (entry for partition in queue.all_partitions() for entry in partition.entries.values())
+    queue.context.suspects.on_loaded(entries, has_survivor=stored.has_survivor)
     queue.context.dirty = {}
     for partition, stored_partition in uncertain.items():  # a job may be done twice, but none is forgotten
         cursor = min([stored_partition.cursor, stored_partition.again_from or 0, *stored_partition.entries])
@@ -273,7 +281,7 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
         entry = Entry(partition, offset, size, hashed, append_time_ms)
         entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms = state[:4]
         entry.lease, address, entry.reason, (entry.backoff_ms, entry.is_dated) = state[4:8]
-        entry.lost, entry.limit, entry.letter = state[8:]
+        entry.lost, entry.limit, entry.turn, entry.letter = state[8:]
         if address is not None:
             if address[0] not in parcels:
                 parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])

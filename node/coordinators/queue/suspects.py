@@ -3,14 +3,12 @@
 A delivery is *lost* if its lease runs out, or if its worker closes without settling it. The job is then a *suspect*.
 Nobody knows which of a worker's jobs has killed it, or which it had even begun. So there is one rule:
 
-**A lost delivery is no attempt. It gives a job up only if it is the job's last, and no other job can be to blame.**
-
-That is so if the worker held no other job. It is also taken to be so the second time that the worker held no other
-suspect that is kept apart, since a worker that polls may never be without new jobs.
+**A lost delivery is no attempt. It gives a job up only if it is the job's last, and its worker held nothing else.**
 
 The rest narrows the search. From its third lost delivery on, a suspect has a *limit*: it shares a worker with at most a
 quarter of those that it was lost with. Such suspects, and those in their last delivery, are *kept apart*. They take
-turns, and a worker that may not have the next one gets other jobs instead.
+turns, and a worker that may not have the next one gets other jobs instead. A suspect is *accused* if its limit is 1 and
+it has had its last delivery. It goes to a worker that holds nothing, and that gets nothing until the job has ended.
 
 | worker | before the last delivery | from the last delivery on |
 | --- | --- | --- |
@@ -19,10 +17,10 @@ turns, and a worker that may not have the next one gets other jobs instead.
 
 A scheduled worker gets one group in each run, however often it has died for other reasons. So once a suspect that was
 kept apart has survived, workers that begin afterwards are *trusted* with all, until the next delivery is lost.
-Only the limits are stored.
+Limits, turns and whether one has survived are stored, since a node may restart between any two runs.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple, Protocol
 
 from penstock.node.coordinators.queue.messages import WorkerRequest
@@ -41,7 +39,6 @@ class OpenJob(Protocol):
     lost: int
     is_suspect: bool
     limit: int
-    is_accused: bool
     turn: int
 
 
@@ -65,14 +62,13 @@ class _Loss(NamedTuple):
     number: int
     jobs: int
     apart: int
-    is_narrowest: bool
-    """It held a last delivery, and no search can leave fewer suspects beside that."""
+    is_at_risk: bool
 
 
 class _Holding:
     """The leased jobs of one worker."""
 
-    __slots__ = ("apart", "is_at_risk", "jobs", "last", "limits", "loss")
+    __slots__ = ("apart", "is_at_risk", "is_excused", "is_rolling", "jobs", "last", "limits", "loss")
 
     def __init__(self) -> None:
         self.jobs = 0
@@ -82,6 +78,10 @@ class _Holding:
         self.limits: dict[int, int] = {}  # how many of them have each limit
         self.is_at_risk = False
         """The worker has asked for more than the limits allow, so no search can tell these jobs apart."""
+        self.is_excused = False
+        """The worker may have further jobs, of which this coordinator knows nothing."""
+        self.is_rolling = False
+        """Some jobs have ended while others went on. So the worker may never be without jobs by itself."""
         self.loss: _Loss | None = None
 
 
@@ -92,8 +92,16 @@ class Suspects:
         self._max_deliveries = max_deliveries
         self._holdings: dict[str, _Holding] = {}
         self._losses = 0
-        self._has_survivor = False
+        self.has_survivor = False
         self._trusted: set[str] = set()
+        self.on_trial: set[str] = set()
+        """The workers that hold one accused job and nothing else."""
+
+    def on_loaded(self, entries: Iterable[OpenJob], *, has_survivor: bool) -> None:
+        """Go on with a former coordinator's search. That may have seen a worker lose its other jobs."""
+        self._losses, self.has_survivor = max((entry.turn for entry in entries), default=0), has_survivor
+        for worker in self._holdings.keys() - self.on_trial:
+            self.excuse(worker)
 
     def is_last(self, entry: OpenJob) -> bool:
         """Whether a waiting job has had all deliveries but one, or more."""
@@ -103,35 +111,60 @@ class Suspects:
         """Whether a waiting job is given only as `admits` says."""
         return entry.is_suspect and (entry.limit > 0 or self.is_last(entry))
 
+    def is_accused(self, entry: OpenJob) -> bool:
+        """Whether a waiting job has been lost in its last delivery, and no search can narrow its group."""
+        return entry.limit == 1 and entry.deliveries + entry.lost >= self._max_deliveries()
+
     # ---- workers
 
     def on_new_worker(self, worker: str) -> None:
         """A worker calls for the first time, or after a pause."""
-        if self._has_survivor:
+        if self.has_survivor and worker not in self._holdings:
             self._trusted.add(worker)
 
     def forget_all_but(self, workers: Container[str]) -> None:
         """Forget the workers that have left."""
-        self._trusted = {worker for worker in self._trusted if worker in workers}
+        self._trusted = {worker for worker in self._trusted if worker in workers or worker in self._holdings}
 
     def admits(self, request: WorkerRequest, entry: OpenJob) -> bool:
         """Whether a call may have a job that is kept apart, beside those that its worker holds."""
         holding = self._holdings.get(request.worker)
-        if holding is None or not holding.apart:
+        if holding is None or request.worker in self._trusted:
             return True
+        is_within = not self.is_accused(entry) and all(
+            len(holding.apart) < limit for limit in (entry.limit, *holding.limits) if limit
+        )
         has_last = holding.last > 0 or self.is_last(entry)
-        is_within = all(len(holding.apart) < limit for limit in (entry.limit, *holding.limits) if limit)
         if not request.is_batch:
-            return is_within and not has_last
-        if is_within or not has_last or request.worker in self._trusted:
+            return is_within and not (has_last and holding.apart)
+        if is_within or not has_last:
             return True
-        holding.is_at_risk |= request.needs_more
+        holding.is_at_risk |= request.needs_more and bool(holding.apart)
         return request.needs_more
 
-    def is_on_trial(self, worker: str) -> bool:
+    def runs_alone(self, request: WorkerRequest, entry: OpenJob) -> bool:
+        """Whether a worker with handlers must make room for a job that is kept apart."""
+        return not request.is_batch and self.is_last(entry) and request.worker not in self._trusted
+
+    def must_wait(self, request: WorkerRequest, refused: OpenJob | None = None) -> bool:
+        """Whether a call gets no job at all, as its worker runs an accused job, or makes room for the refused one.
+
+        A worker that settles all its jobs together needs no help to get empty, and may wait for a full batch.
+        """
+        if request.worker in self._trusted or (request.is_batch and request.needs_more):
+            return False
+        is_next = refused is not None and self.is_accused(refused) and self._holdings[request.worker].is_rolling
+        return is_next or request.worker in self.on_trial
+
+    def holds_only_last(self, worker: str) -> bool:
         """Whether all that a worker holds is one last delivery, which a further job in its batch would excuse."""
         holding = self._holdings[worker]
         return holding.jobs == holding.last == 1 and worker not in self._trusted
+
+    def excuse(self, worker: str) -> None:
+        """A worker that holds jobs has others too, so its death would prove nothing."""
+        self._holdings[worker].is_excused = True
+        self.on_trial.discard(worker)
 
     # ---- leases
 
@@ -139,17 +172,21 @@ class Suspects:
         """A job is leased, and this delivery is counted."""
         holding = self._holdings.get(worker) or self._holdings.setdefault(worker, _Holding())
         holding.jobs += 1
+        self.on_trial.discard(worker)
         if not entry.is_suspect:
             return
         is_last = entry.deliveries + entry.lost >= self._max_deliveries()
         if is_last or entry.limit:
             holding.apart[entry], holding.last, holding.loss = is_last, holding.last + is_last, None
             holding.limits[entry.limit] = holding.limits.get(entry.limit, 0) + 1
+        if holding.jobs == entry.limit == 1 and entry.deliveries + entry.lost > self._max_deliveries():
+            self.on_trial.add(worker)
 
     def release(self, entry: OpenJob, worker: str) -> None:
         """The lease of a job ends, however that came about."""
         holding = self._holdings[worker]
-        holding.jobs -= 1
+        holding.jobs, holding.is_rolling = holding.jobs - 1, True
+        self.on_trial.discard(worker)
         if not holding.jobs:
             del self._holdings[worker]
         elif entry.is_suspect:
@@ -165,33 +202,28 @@ class Suspects:
     def on_survived(self, entry: OpenJob, worker: str) -> None:
         """A worker says what became of a suspect, so that has not killed it."""
         holding = self._holdings[worker]
-        self._has_survivor |= entry in holding.apart
+        self.has_survivor |= entry in holding.apart
         self._remove(entry, holding)
-        entry.is_suspect, entry.is_accused, entry.limit, entry.turn = False, False, 0, 0
+        entry.is_suspect, entry.limit, entry.turn = False, 0, 0
 
     def on_lost(self, entry: OpenJob, worker: str) -> bool:
         """The delivery of a leased job is lost. Return whether the job is to be given up."""
-        self._has_survivor, self._trusted = False, set()
+        self.has_survivor, self._trusted = False, set()
         most = self._max_deliveries()
         if most == 1:  # such a queue promises that no job runs twice
             return True
         holding = self._holdings[worker]
-        is_narrowest = holding.last > 0 and (len(holding.apart) == 1 or holding.is_at_risk)
         self._losses += 1
-        loss = holding.loss = holding.loss or _Loss(self._losses, holding.jobs, len(holding.apart), is_narrowest)
-        is_last = holding.apart.get(entry, False)
-        together = loss.apart if entry in holding.apart else max(1, loss.jobs - loss.apart)
+        loss = holding.loss or _Loss(self._losses, holding.jobs, len(holding.apart), holding.is_at_risk)
+        holding.loss, is_last = loss, holding.apart.get(entry, False)
+        was_accused = entry.limit == 1 and entry.deliveries + entry.lost > most
+        together = max(1, loss.jobs - loss.apart)
+        if entry in holding.apart:
+            together = 1 if loss.is_at_risk else loss.apart  # a batch that cannot be divided counts as one job
         self._remove(entry, holding)
-        # What was lost beside an accused job must not be beside it again.
-        needs_limit = loss.is_narrowest or (
-            entry.is_suspect and entry.deliveries + entry.lost >= min(FREE_DELIVERIES, most - 1)
-        )
         if together > (entry.limit or together):  # that tells nothing new, so the search goes on where it was
             entry.turn = 0
-        elif needs_limit:
+        elif entry.is_suspect and entry.deliveries + entry.lost >= min(FREE_DELIVERIES, most - 1):
             entry.turn, entry.limit = loss.number, -(-together // PARTS)  # rounded up
         entry.is_suspect = True
-        if not (is_last and loss.is_narrowest):
-            return False
-        was_accused, entry.is_accused = entry.is_accused, True
-        return was_accused or loss.jobs == 1
+        return (is_last and loss.jobs == 1 and not holding.is_excused) or (was_accused and loss.is_at_risk)

@@ -149,6 +149,7 @@ class TakeRequest(_message.Message):
     needs_more: _builtins.bool
     """With `batch`: the worker cannot begin without more jobs, and its leases will run out. It gets any suspects. If it
     then dies, all that are in their last delivery are given up.
+    With `busy`: its jobs may run for hours. It gets a suspect that should run alone, unless that is accused.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -74,6 +74,15 @@ class World:
         stand.now_ms = 1_000 + int(1000 * self.now_s)
         stand.run()
 
+    def restart(self):
+        """Replace the coordinators. Calls that wait get no jobs, and so are repeated."""
+        for stand in self.stands.values():
+            self.step(stand)
+            for call in stand.queue.waiting_calls():
+                stand.queue._answer(call)
+            stand.step()
+            stand.replace_coordinator()
+
     def _tick(self):
         for stand in self.stands.values():
             for order in stand.parcels:
@@ -264,15 +273,24 @@ async def reaper(worker, slots=20, timeout_s=1):
         reader.settle_by_hand([running.pop(task) for task in list(running) if task.done()], DONE)
 
 
-async def celery(worker, slots=20, multiplier=4):
-    """Like the transport's Intake, with tasks for its threads, and late acks."""
-    prefetch, separation, changed = Prefetch(), Separation(), asyncio.Event()
+async def celery(worker, slots=20, multiplier=4, acks_late=True):
+    """Like the transport's Intake, with tasks for its threads."""
+    active = set()
+    prefetch, separation, changed = Prefetch(), Separation(active.__len__), asyncio.Event()
     prefetch.limit, prefetch.consumed, free = slots * multiplier, set(worker.world.stands), asyncio.Semaphore(slots)
 
     async def run(one):
-        reader, job = one.job
         async with free:
-            await worker.work(job)
+            active.add(one)
+            if not acks_late:
+                ack(one)
+            await worker.work(one.job[1])
+            active.remove(one)
+        if acks_late:
+            ack(one)
+
+    def ack(one):
+        reader, job = one.job
         prefetch.remove(one.tag)
         reader.settle_by_hand([job], DONE)
         hand_out()

@@ -241,7 +241,7 @@ MUTANTS = [
         "any suspect is blamed",
         "53",
         "all suspects that a worker held in their last delivery are given up",
-        (Suspects, "on_lost", "return False", "return is_last"),
+        (Suspects, "on_lost", "is_last and loss.jobs == 1 and not holding.is_excused", "is_last"),
         first_seed=2_116,
     ),
     _mutant(

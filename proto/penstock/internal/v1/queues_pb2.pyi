@@ -508,7 +508,10 @@ class QueueLogChange(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     RETRIED_FIELD_NUMBER: _builtins.int
+    HAS_SURVIVOR_FIELD_NUMBER: _builtins.int
     queue_id: _builtins.int
+    has_survivor: _builtins.bool
+    """a suspect that was kept apart has been settled, and no delivery was lost since"""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueLogTopic]: ...
     @_builtins.property
@@ -522,10 +525,11 @@ class QueueLogChange(_message.Message):
         topics: _abc.Iterable[Global___QueueLogTopic] | None = ...,
         partitions: _abc.Iterable[Global___QueueLogPartition] | None = ...,
         retried: _abc.Iterable[Global___QueueLogRetried] | None = ...,
+        has_survivor: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "queue_id", b"queue_id", "retried", b"retried", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_survivor", b"has_survivor", "partitions", b"partitions", "queue_id", b"queue_id", "retried", b"retried", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -638,6 +642,7 @@ class QueueLogEntries(_message.Message):
     LOST_DELIVERIES_FIELD_NUMBER: _builtins.int
     SUSPECT_LIMIT_FIELD_NUMBER: _builtins.int
     LETTERS_FIELD_NUMBER: _builtins.int
+    SUSPECT_TURN_FIELD_NUMBER: _builtins.int
     deliveries: _builtins.int
     """without the lost ones"""
     has_expired: _builtins.bool
@@ -652,6 +657,8 @@ class QueueLogEntries(_message.Message):
     lost_deliveries: _builtins.int
     suspect_limit: _builtins.int
     """see Entry.limit"""
+    suspect_turn: _builtins.int
+    """see Entry.turn"""
     @_builtins.property
     def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -687,10 +694,11 @@ class QueueLogEntries(_message.Message):
         lost_deliveries: _builtins.int = ...,
         suspect_limit: _builtins.int = ...,
         letters: Global___QueueLogLetters | None = ...,
+        suspect_turn: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "letters", b"letters", "parcel", b"parcel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "backoff_ms", b"backoff_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "is_dated", b"is_dated", "key_hashes", b"key_hashes", "lease", b"lease", "letters", b"letters", "lost_deliveries", b"lost_deliveries", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect", "suspect_limit", b"suspect_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "backoff_ms", b"backoff_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "is_dated", b"is_dated", "key_hashes", b"key_hashes", "lease", b"lease", "letters", b"letters", "lost_deliveries", b"lost_deliveries", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect", "suspect_limit", b"suspect_limit", "suspect_turn", b"suspect_turn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
