@@ -73,6 +73,15 @@ def test_a_scheduled_worker_recovers_within_two_runs(name, max_deliveries, death
     assert (world.done, max(world.starts.values()), world.given_up) == (world.jobs, 1, set())
 
 
+@pytest.mark.parametrize("deaths", [1, 6])
+def test_it_does_so_again_if_the_outage_returns_after_one_good_run(deaths):
+    world = World({"a": 100})
+    for dies in [True] * 8 + [False] + [True] * deaths + [False]:
+        run_nightly(world, partial(scheduled, dies=dies))
+    world.run_once(scheduled)
+    assert (world.done, world.given_up) == (world.jobs, set())
+
+
 @pytest.mark.parametrize("name", SCHEDULED)
 @pytest.mark.parametrize("max_deliveries", [2, 5])
 @pytest.mark.parametrize("bad", [("a", 0), ("a", 99)], ids=str)
@@ -99,7 +108,7 @@ def test_so_does_a_scheduled_process_that_runs_for_a_fixed_time(max_deliveries, 
     assert (world.done, world.given_up) == (world.jobs, set())
 
 
-@pytest.mark.parametrize("every", [7, 14])
+@pytest.mark.parametrize("every", [pytest.param(7, marks=pytest.mark.nightly), 14])
 def test_a_nightly_worker_with_a_bad_row_now_and_then_loses_no_good_job(every):
     world, rng = World({"a": 0}, seconds=lambda _: 0.01), random.Random(2)
     for night in range(40):
@@ -107,7 +116,7 @@ def test_a_nightly_worker_with_a_bad_row_now_and_then_loses_no_good_job(every):
             world.fatal["a", 30 * night + rng.randrange(30)] = 0
         world.send(30)
         run_nightly(world, scheduled, new_jobs=0)
-    for _ in range(100):
+    for _ in range(200):
         if not world.is_finished:
             run_nightly(world, scheduled, new_jobs=0)
     assert (world.jobs - world.done, world.given_up) == (set(world.fatal), set(world.fatal))
@@ -355,10 +364,12 @@ def test_a_long_job_outlives_any_number_of_new_jobs_that_kill(program):
 @pytest.mark.parametrize("name", ["auto_extend_ms", "process"])
 def test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs(name):
     world = World({"a": 100_000}, seconds=lambda job: 40 + job[1] % 3 * 35, fatal={("a", 0): 0.5})
-    world.lose(2, 5)
-    world.stands["a"].take(2, lease_ms=5_000, is_batch=True, needs_more=True)
-    world.stands["a"].take(1, lease_ms=5_000)
-    worker = Worker(world, partial(ALL[name], slots=3))
+    stand = world.stands["a"]
+    world.lose(1, 3)
+    stand.partition.entries[0].lost += 2
+    taken, worker = stand.take(1), Worker(world, partial(ALL[name], slots=3))
+    world.run(5)
+    stand.settle(taken, UNTOUCHED)
     world.run(600, lambda: world.given_up)
     worker.kill()
     assert world.given_up == {("a", 0)}
@@ -381,8 +392,9 @@ def test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for(acks_lat
     world = World({"a": 1, "b": 1}, fatal={("b", 0): after_s}, max_deliveries=3)
     world.lose(1, 1)
     world.stands["a"].take(lease_ms=8_000)
-    world.done.add(("b", 0))  # an early ack ends it
+    world.done |= world.jobs  # an early ack ends a job before it is done
     assert world.supervise(partial(celery, slots=1, acks_late=acks_late), limit_s=600) <= {("b", 0)}
+    assert world.starts["a", 0]
 
 
 def test_a_last_delivery_that_postpones_itself_runs_alone_only_once():
@@ -514,6 +526,10 @@ MUTANTS = {
         *(Suspects, "must_wait", "is_next or ", ""),
     ),
     "a new coordinator trusts nobody": SourceMutant(RECOVERS, Suspects, "on_loaded", "), has_survivor", "), False"),
+    "a task that was acknowledged early is overlooked": SourceMutant(
+        partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, False, 20),
+        *(Separation, "_is_empty", " or self._count_tasks()", ""),
+    ),
     "jobs of other queues are never to blame": SourceMutant(
         partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, True, 60),
         *(Suspects, "on_lost", " and not holding.is_excused", ""),

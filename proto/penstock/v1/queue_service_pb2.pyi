@@ -148,8 +148,9 @@ class TakeRequest(_message.Message):
     """Set if the worker does the jobs of one or several responses together. It then gets suspects in batches too."""
     needs_more: _builtins.bool
     """With `batch`: the worker cannot begin without more jobs, and its leases will run out. It gets any suspects. If it
-    then dies, all that are in their last delivery are given up.
-    With `busy`: its jobs may run for hours. It gets a suspect that should run alone, unless that is accused.
+    then dies, the suspects that it held count as one job.
+    With `busy`: its jobs may run for hours. It gets a suspect that should run alone, unless that has had
+    `max_deliveries` and has the limit 1.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

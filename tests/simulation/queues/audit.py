@@ -431,7 +431,7 @@ class Audit:
         return most == 1 or self._was_alone(account, offset, old)
 
     def _was_alone(self, account, offset, old):
-        """Rule 53: whether a job has lost its last delivery as the only such suspect of its worker."""
+        """Rule 53: whether a job has lost its last delivery as the only job of its worker."""
         queues = (one for image in self.images for one in image.queues.values() if one.queue_id == account.queue_id)
         limits = {one.settings.max_deliveries for one in queues}
         if not old.is_suspect or _all(old) < min(limits):
@@ -440,7 +440,7 @@ class Audit:
             one.deliveries[at][entry.lease]
             for one in self.accounts_of(account.queue_id, self.image)
             for at, entry in one.entries.items()
-            if entry.worker == old.worker and entry.is_suspect and _all(entry) >= max(limits)
+            if entry.worker == old.worker
             if (one is not account or at != offset)
             and at < one.cut_at
             and not (one.changed or one.accepted or one.released)

@@ -41,6 +41,8 @@ def check_counters(core):
         _agree("Counters", "the jobs of each worker", jobs, dict(Counter(one.lease.worker for one in leased)))
         apart = {entry for one in holdings.values() for entry in one.apart}
         _agree("Counters", "the suspects that are held", apart, apart & {one for one in leased if one.is_suspect})
+        on_trial = context.suspects.on_trial
+        _agree("Counters", "the workers on trial", on_trial, {one for one in on_trial if jobs.get(one) == 1})
         _agree("Counters", "ahead_bytes", context.ahead_bytes, sum(one.ahead_bytes for one in partitions))
     context, cached = core.context, sum(one.ahead_bytes + _bytes(one._contents.values()) for one in every)
     _agree("Counters", "the node's open_jobs", context.open_jobs, sum(len(one.entries) for one in every))
