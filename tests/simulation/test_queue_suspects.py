@@ -527,11 +527,11 @@ MUTANTS = {
     ),
     "a new coordinator trusts nobody": SourceMutant(RECOVERS, Suspects, "on_loaded", "), has_survivor", "), False"),
     "a task that was acknowledged early is overlooked": SourceMutant(
-        partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, False, 20),
+        partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, acks_late=False, after_s=20),
         *(Separation, "_is_empty", " or self._count_tasks()", ""),
     ),
     "jobs of other queues are never to blame": SourceMutant(
-        partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, True, 60),
+        partial(test_a_prefetched_last_delivery_outlives_the_task_that_it_waits_for, acks_late=True, after_s=60),
         *(Suspects, "on_lost", " and not holding.is_excused", ""),
     ),
     "others start beside a last delivery": SourceMutant(
