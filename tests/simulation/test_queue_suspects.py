@@ -12,6 +12,7 @@ from penstock.client.consumer.queue.core import DONE, UNTOUCHED, WorkerCore
 from penstock.client.consumer.queue.suspects import ALONE_MS, Separation
 from penstock.node.coordinators.queue.partition import QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.coordinators.queue.reads import ReadKind, ReadPlanner
 from penstock.node.coordinators.queue.suspects import Suspects
 from tests.mutation import SourceMutant
 from tests.simulation.queues.killed_workers import (
@@ -93,6 +94,20 @@ def test_it_finds_a_job_that_kills_it_although_new_jobs_keep_coming(name, max_de
     for _ in range(3):
         run_nightly(world, SCHEDULED[name], new_jobs=0)
     assert (world.jobs - world.done, world.given_up) == ({bad}, {bad})
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_it_does_so_if_old_jobs_take_longer_to_read_than_new_ones(restarts):
+    world, began_ms = World({"a": 4}, fatal={("a", 0): 0}), {}
+    stand = world.stands["a"]
+    stand.is_slow = lambda read: (
+        read.kind is ReadKind.AGAIN and stand.now_ms < began_ms.setdefault(world.calls, stand.now_ms) + 100
+    )
+    world.restart = world.restart if restarts else lambda: None
+    for _ in range(20):
+        run_nightly(world, scheduled, new_jobs=2)
+    world.run_once(scheduled)
+    assert (world.jobs - world.done, world.given_up) == ({("a", 0)}, {("a", 0)})
 
 
 @pytest.mark.parametrize(("max_deliveries", "deaths"), [(2, 1), (3, 2), (5, 4), (5, 6)])
@@ -524,6 +539,10 @@ MUTANTS = {
     "no worker makes room for it": SourceMutant(
         partial(test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs, "auto_extend_ms"),
         *(Suspects, "must_wait", "is_next or ", ""),
+    ),
+    "new jobs are read before suspects": SourceMutant(
+        partial(test_it_does_so_if_old_jobs_take_longer_to_read_than_new_ones, restarts=True),
+        *(ReadPlanner, "_plan_backlog", "one.priority >= partition.priority", "False"),
     ),
     "a new coordinator trusts nobody": SourceMutant(RECOVERS, Suspects, "on_loaded", "), has_survivor", "), False"),
     "a task that was acknowledged early is overlooked": SourceMutant(

@@ -216,6 +216,8 @@ class QueueContext:
         self.suspects = Suspects(lambda: self.info.settings.max_deliveries)
         self.offering_suspects: dict[QueuePartition, None] = {}
         """The partitions that may have a deliverable job in memory which `suspects` keeps apart."""
+        self.lacking_suspects: dict[QueuePartition, None] = {}
+        """The partitions that may have such a job which must be read again."""
         self.to_plan: dict[QueuePartition, None] = {}
         """The partitions that may need a read."""
         self.to_sweep: dict[QueuePartition, None] = {}
@@ -227,7 +229,7 @@ class QueueContext:
 
     def sets_of_partitions(self) -> Iterable[dict["QueuePartition", None]]:
         """Return all sets that a partition may be in."""
-        return self.dirty, self.offering, self.offering_suspects, self.to_plan, self.to_sweep
+        return self.dirty, self.offering, self.offering_suspects, self.lacking_suspects, self.to_plan, self.to_sweep
 
     def letter_topic(self, topic_id: bytes) -> TopicInfo | None:
         """Return the topic for the dead letters of one of the queue's topics, if both exist."""
@@ -564,6 +566,8 @@ class QueuePartition:
             return
         if entry.offset not in self._contents:
             heapq.heappush(self.lacking, entry.offset)
+            if self.queue.suspects.is_kept_apart(entry):
+                self.queue.lacking_suspects[self] = None
             self.queue.to_plan[self] = None
         elif self.queue.suspects.is_kept_apart(entry):
             heapq.heappush(self.suspects, place_of(entry))
@@ -787,6 +791,8 @@ class QueuePartition:
         self._contents = {}
         self.ahead.clear()
         self.lacking = sorted({*self.lacking, *self._ready, *(place.offset for place in self.suspects)})
+        if self.suspects:
+            self.queue.lacking_suspects[self] = None
         self._ready, self.suspects = [], []
         self.read_offset, self.read_epoch, self.next_append_time_ms = self.cursor, self.cursor_epoch, None
         self.generation += 1

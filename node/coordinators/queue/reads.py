@@ -9,7 +9,7 @@ the queue's cursor passes it until its job is finished. A partition is "full" if
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from typing import NamedTuple
 
@@ -180,7 +180,16 @@ class ReadPlanner:
         max_reads = BACKLOG_READS if coordinator.cached_bytes < coordinator.cache_limit else 1
         may_read_ahead, is_ranked = self._ahead_rule(), queue.priorities > 1
         turns: list[QueuePartition] = []
-        for partition in sorted(self._backlog, key=lambda one: -one.priority) if is_ranked else self._backlog:
+        # New jobs are read after suspects. Else a scheduled worker would always hold some when an accused job comes.
+        first = [one for one in queue.lacking_suspects if one in self.active and one.error is None]
+        backlog: Iterable[QueuePartition] = self._backlog
+        if is_ranked or first:
+            backlog = sorted(backlog, key=lambda one: (-one.priority, one not in queue.lacking_suspects))
+        for partition in backlog:
+            if not self._lacks(partition) and any(
+                one.priority >= partition.priority and self._is_reading(one, ReadKind.AGAIN) for one in first
+            ):
+                continue
             if self._backlog_reads >= max_reads:
                 if not is_ranked:
                     break
@@ -211,6 +220,8 @@ class ReadPlanner:
         return partition.priority in self.missed or self._is_awaited(partition)
 
     def _plan(self, partition: QueuePartition) -> QueueRead | None:
+        if partition.first_lacking() is None:
+            self._queue.lacking_suspects.pop(partition, None)
         if partition.unread or partition.first_lacking() is not None:
             self.stocked[partition] = None
         else:

@@ -43,7 +43,7 @@ class Stand:
         self.skew_ms, self.due_of = 0, lambda _: 0
         self.log, self.log_start_offset = [], 0
         """Of __queues, from its start on."""
-        self.parcels, self._reads = [], []
+        self.parcels, self._reads, self.is_slow = [], [], lambda _: False
         self.core = QueueCoordinatorCore(1)
         self.operate(lambda queue: queue.meet(self.image.topics[MAILS]))
 
@@ -114,7 +114,7 @@ class Stand:
     def _answer_reads(self):
         reads, self._reads = self._reads, []
         for read in reads:
-            if read.wait_ms and read.known_end == self.end:
+            if (read.wait_ms and read.known_end == self.end) or self.is_slow(read):
                 self._reads.append(read)
             else:
                 self.core.on_read(read, self._result(read))
