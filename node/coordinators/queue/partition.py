@@ -149,10 +149,8 @@ class Entry:
     """Its latest delivery was lost, so the job may be what crashes workers."""
     limit: int = 0
     """For a suspect: how many suspects a worker may hold with it. 0 is no limit."""
-    is_accused: bool = False
-    """For a suspect: its last delivery was lost once with no other suspect that is kept apart. It is not stored."""
     turn: int = 0
-    """For a suspect: lower turns are delivered first. This is not stored either."""
+    """For a suspect: lower turns are delivered first."""
     letter: LetterPlace | None = None
     """The dead letter by which a retry has opened it. That has its content if the record is deleted."""
     due_ms: int = 0
@@ -230,6 +228,8 @@ class QueueContext:
         self.suspects = Suspects(lambda: self.info.settings.max_deliveries)
         self.offering_suspects: dict[QueuePartition, None] = {}
         """The partitions that may have a deliverable job in memory which `suspects` keeps apart."""
+        self.lacking_suspects: dict[QueuePartition, None] = {}
+        """The partitions that may have such a job which must be read again."""
         self.to_plan: dict[QueuePartition, None] = {}
         """The partitions that may need a read."""
         self.to_sweep: dict[QueuePartition, None] = {}
@@ -241,7 +241,7 @@ class QueueContext:
 
     def sets_of_partitions(self) -> Iterable[dict["QueuePartition", None]]:
         """Return all sets that a partition may be in."""
-        return self.dirty, self.offering, self.offering_suspects, self.to_plan, self.to_sweep
+        return self.dirty, self.offering, self.offering_suspects, self.lacking_suspects, self.to_plan, self.to_sweep
 
     def letter_topic(self, topic_id: bytes) -> TopicInfo | None:
         """Return the topic for the dead letters of one of the queue's topics, if both exist."""
@@ -332,7 +332,8 @@ class QueuePartition:
         lease = entry.lease
         if lease is None or not (lease.number == number if number else by_member and lease.worker == worker):
             return LOST  # rule 49
-        if entry.is_suspect and action in _VERDICTS and reason != UNSETTLED_REASON:
+        is_postponed = action == UNTOUCHED and delay_ms > 0  # unlike a job that was never begun, it has a delay
+        if entry.is_suspect and (action in _VERDICTS or is_postponed) and reason != UNSETTLED_REASON:
             self.queue.suspects.on_survived(entry, lease.worker)
             self._note(offset)
         if action == DONE:
@@ -577,6 +578,8 @@ class QueuePartition:
             return
         if entry.offset not in self._contents:
             heapq.heappush(self.lacking, entry.offset)
+            if self.queue.suspects.is_kept_apart(entry):
+                self.queue.lacking_suspects[self] = None
             self.queue.to_plan[self] = None
         elif self.queue.suspects.is_kept_apart(entry):
             heapq.heappush(self.suspects, place_of(entry))
@@ -811,6 +814,8 @@ class QueuePartition:
         self._contents = {}
         self.ahead.clear()
         self.lacking = sorted({*self.lacking, *self._ready, *(place.offset for place in self.suspects)})
+        if self.suspects:
+            self.queue.lacking_suspects[self] = None
         self._ready, self.suspects = [], []
         self.read_offset, self.read_epoch, self.next_append_time_ms = self.cursor, self.cursor_epoch, None
         self.generation += 1
