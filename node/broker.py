@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from penstock import __version__
 from penstock.node.listeners.startup import start_listeners
+from penstock.node.partitions import Partition
 from penstock.node.partitions.replicas import (
     TICK_MS,
 )
@@ -157,10 +158,13 @@ class Broker:
         def until_usable(topic_id: bytes, version: int, timeout_s: float) -> Awaitable[None]:
             return self._parts.records.new_partitions.until_usable(topic_id, version, timeout_s)
 
+        def expire(move: Callable[[Partition, int], None], partition: Partition, start: int) -> None:
+            self._parts.queues.needed_letters.expire(move, partition, start)
+
         membership = add(MembershipSubsystem(node, storage, cluster, until_usable))
         access = add(AccessControlSubsystem(node, cluster, membership))
         calls = TransactionCalls(node.config.node_id, cluster, lambda: self._parts.transactions)
-        partitions = add(PartitionSubsystem(node, storage, cluster, membership, calls.registrar))
+        partitions = add(PartitionSubsystem(node, storage, cluster, membership, calls.registrar, expire))
         records = add(RecordSubsystem(node, cluster, membership, access, partitions, calls.owners))
         groups = add(ConsumerGroupSubsystem(node, cluster, membership, access, partitions, records))
         prefix_quotas = add(

@@ -299,7 +299,8 @@ class Admin:
         text of any other position, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call
         can be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
         single partitions. An error that is raised came before any deletion. With `topic_id`, a topic that has another
-        id by now raises UnknownTopicError.
+        id by now raises UnknownTopicError. In a dead-letter topic, the log start stays below a letter that a retried
+        job needs, and the queue drops the later letters.
         """
         session = self._caller.open_session()
         with session.connections.cluster.unchanged():  # raises if the cluster was replaced during this read
@@ -821,9 +822,9 @@ class Admin:
         """Drop the jobs that wait now, in all topics that the user may describe, or in `topics`.
 
         The records stay, unless their topic has `finished_retention_ms`: for that, they count as finished.
-        Leased jobs may still be settled, but do not come again. With `below`, as in the result of a call with
-        `validate_only`, only jobs below these offsets go. A lost answer is asked for again with the same offsets:
-        newer jobs are spared, but the count may be too low.
+        Leased jobs may still be settled, but do not come again. Dead letters stay. With `below`, as in the result of a
+        call with `validate_only`, only jobs below these offsets go. A lost answer is asked for again with the same
+        offsets: newer jobs are spared, but the count may be too low.
         """
         return await queues.purge_queue(self._caller, name, topics, below, validate_only=validate_only)
 

@@ -215,7 +215,7 @@ class RetriedJobs:
 
     retried: int
     skipped: int
-    """Dead letters whose jobs were retried, dropped, reset or purged already."""
+    """Dead letters whose jobs were retried, dropped or reset already."""
     more: bool
     """Dead letters are left for another call: because of `max_jobs`, or because the queue is full."""
 

@@ -22,6 +22,7 @@ from penstock.client.mirror.source import NO_EPOCH, SourceBounds, SourceFaultKin
 from penstock.client.records import TopicPartition
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.v1 import mirror_service_pb2 as pb
 
 APPEND_BYTES = 4 * 1024 * 1024
@@ -113,6 +114,14 @@ class SaveState(NamedTuple):
 TargetRequest: TypeAlias = AppendBatches | SaveState
 
 
+def needs_no_consent_to_gaps(topic: str) -> bool:
+    """Return whether the copy of a source topic skips gaps by itself, as that of a default dead-letter topic does.
+
+    The source deletes only letters that were retried or dropped, and none that a job needs (rule 81).
+    """
+    return bool(origin_topic(topic))
+
+
 class PartitionMirrorCore:
     """The state of one partition's copy, while this process has the topic's write token. All times are monotonic."""
 
@@ -155,7 +164,7 @@ class PartitionMirrorCore:
         """The numbers of consecutive failures. Queries for the end do not count, as they may still succeed."""
         self._source_trouble = self._target_trouble = ""
         self._source_topic_id = source_topic_id
-        self._accepts_gap = accepts_gap
+        self._accepts_gap = accepts_gap or needs_no_consent_to_gaps(source.topic)
         self._knows_end = False
         self._lag: MirrorLagTracker | None = None
         """None until the stored state has been read."""

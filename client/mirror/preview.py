@@ -17,7 +17,7 @@ from penstock.client.backup.restore.queue_restore import queue_names
 from penstock.client.mirror.acls import LaterTopics, copy_acls
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import COPIED_GROUPS, fitting, named_like_queues
-from penstock.client.mirror.partition import open_transaction
+from penstock.client.mirror.partition import needs_no_consent_to_gaps, open_transaction
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.queues import QueueFollower, first_jobs
 from penstock.client.mirror.quotas import MirroredTopics, copy_quotas
@@ -280,7 +280,8 @@ class _PreviewJob:
             return ""
         if read.fault.kind is not SourceFaultKind.BELOW_START:
             return f"it cannot be copied: {read.fault.message}"
-        if read.position.leader_epoch is None or self._options.records.accepts_gap:
+        accepts_gap = self._options.records.accepts_gap or needs_no_consent_to_gaps(read.position.partition.topic)
+        if read.position.leader_epoch is None or accepts_gap:
             return ""
         return "the source has deleted records before they were copied. --accept-gap goes on without them"
 

@@ -42,6 +42,7 @@ from penstock.client.mirror.groups import (
     set_back,
 )
 from penstock.client.mirror.letter_topics import copy_new_letter_topics, mirrored_letter_topics
+from penstock.client.mirror.partition import needs_no_consent_to_gaps
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.preview import SchemaPlanner
 from penstock.client.mirror.queues import OLD_TARGET, QueueFollower, first_jobs
@@ -658,13 +659,15 @@ def _stops(copies: Mapping[TopicPartition, PartitionCopy], *, accepts_gap: bool)
     for at, copy in copies.items():
         if copy.fault is not None and copy.fault.kind is SourceFaultKind.DIVERGED:
             yield f"{partition_name(at)}: {copy.fault.message}"
-        elif copy.bounds is not None and copy.bounds.start > copy.end and copy.has_caught_up and not accepts_gap:
+        elif accepts_gap or needs_no_consent_to_gaps(at.topic):
+            continue
+        elif copy.bounds is not None and copy.bounds.start > copy.end and copy.has_caught_up:
             yield f"{partition_name(at)}: the source has deleted offsets from {copy.end} on before they were copied"
 
 
 def _skipped(partitions: Iterable[HeldPartition]) -> Iterator[str]:
     for one in partitions:
-        if below := one.core.skipped_below:
+        if (below := one.core.skipped_below) and not needs_no_consent_to_gaps(one.core.source.topic):
             yield f"{_name_here(one)}: the source had deleted records below offset {below} before they were copied"
 
 

@@ -51,7 +51,11 @@ def _methods(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> Mapp
         "AccessService": parts.access.service(reader),
         "ClusterService": servers.cluster_service,
         "TopicService": TopicService(
-            parts.records.locator, reader, parts.membership.client, parts.queues.priority_topics
+            parts.records.locator,
+            reader,
+            parts.membership.client,
+            parts.queues.priority_topics,
+            parts.queues.needed_letters,
         ),
         "GroupService": parts.groups.service(reader),
         "QueueService": parts.queues.service(reader),

@@ -163,7 +163,13 @@ class GrpcServers:
 
     def _add_admin_services(self, reader: MetadataReader) -> None:
         parts, server = self._parts, self.client
-        topics = TopicService(parts.records.locator, reader, parts.membership.client, parts.queues.priority_topics)
+        topics = TopicService(
+            parts.records.locator,
+            reader,
+            parts.membership.client,
+            parts.queues.priority_topics,
+            parts.queues.needed_letters,
+        )
         topic_service_pb2_grpc.add_TopicServiceServicer_to_server(topics, server)
         cluster_service_pb2_grpc.add_ClusterServiceServicer_to_server(self.cluster_service, server)
         restorer = MetadataRestorer(parts.cluster.view, parts.membership.client)

@@ -56,14 +56,18 @@ class PartitionSubsystem(Subsystem):
         cluster: ClusterSubsystem,
         membership: MembershipSubsystem,
         registrar: TransactionRegistrar,
+        expire: Callable[[Callable[[Partition, int], None], Partition, int], None],
     ) -> None:
+        """`expire` makes retention's move of a log start, as far as queues allow it."""
         self._node, self._storage, self._view, self._session = node, storage, cluster.view, membership.session
         config, store = node.config, storage.store
         self._reclaim_due_ms = 0
         self.tiers = self._new_tiers(membership)
         self.replicas = self._new_replicas(cluster, membership, registrar)
         cleaner = partial(RetentionCleaner, self._partitions, self._image, node.wall, membership.is_serving)
-        self._cleaner, self._local_cleaner = cleaner(topic_retention(self.tiers.expire)), cleaner(local_retention())
+        retention = topic_retention(self.tiers.expire)
+        self._cleaner = cleaner(retention._replace(move=partial(expire, retention.move)))
+        self._local_cleaner = cleaner(local_retention())
         on_damage = partial(self._on_damage, asyncio.get_running_loop())
         self.compactor = self._new_compactor(on_damage)
         self.repairer = Repairer(self.replicas, store, self._image, cluster.read_channels.present)

@@ -25,6 +25,7 @@ from penstock.node.requests.queues import leader_reads
 from penstock.node.requests.queues.changes import QueueChanges
 from penstock.node.requests.queues.leader_reads import LeaderReads
 from penstock.node.requests.queues.letter_topics import create_letter_topic
+from penstock.node.requests.queues.needed_letters import NeededLetters
 from penstock.node.requests.queues.priority_topics import PriorityTopics
 from penstock.node.requests.queues.router import QueueRouter
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
@@ -44,7 +45,7 @@ LETTER_TIMEOUT_S = 10.0
 class QueueSubsystem(CoordinatingSubsystem):
     """The queue coordinators of one node, and the router that also reaches those of other nodes.
 
-    The listeners use `router`, `changes` and `priority_topics`.
+    The listeners use `router`, `changes`, `priority_topics` and `needed_letters`.
     """
 
     coordinators: LocalQueueCoordinators
@@ -82,6 +83,7 @@ class QueueSubsystem(CoordinatingSubsystem):
         self.router = QueueRouter(node_id, view, self.coordinators, cluster.readers_forwarder, self._peers)
         self.changes = QueueChanges(view, membership.client, cluster.others, self.coordinators, self.router)
         self.priority_topics = PriorityTopics(view, self.router)
+        self.needed_letters = NeededLetters(locator, self.router, node.spawn)
         self._health = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
 
     def service(self, reader: MetadataReader) -> QueueService:

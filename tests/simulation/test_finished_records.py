@@ -13,6 +13,7 @@ from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.partitions.replication.leader import LeaderCore, LogStartTracker
 from penstock.node.requests.queues import trimmer
 from penstock.node.requests.queues.leader_reads import LeaderReads
+from penstock.node.requests.queues.needed_letters import NeededLetters
 from penstock.node.requests.queues.router import QueueRouter
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
 from penstock.protocol.errors import PenstockError
@@ -159,7 +160,8 @@ async def a_retried_job_whose_letter_is_deleted_too_has_vanished(s):
         await s.call(pb.RetryJobsRequest(queue="q"))
         dead = s.topic(DEAD)
         trim = topic_service_pb2.TrimPartitionsRequest(partitions=[{"topic_id": dead.topic_id, "before_offset": 1}])
-        await s.caller.call(trim, 5.0, dead.partitions[0].leader)
+        with mock.patch.object(NeededLetters, "_queues_of", return_value=[]):  # as a leader before 0.22 trims
+            await s.caller.call(trim, 5.0, dead.partitions[0].leader)
     assert await s.finish("q", 1) == [4]
     counts = (await s.call(pb.DescribeQueueRequest(queue="q"))).summary.counts
     assert (counts.open, counts.vanished) == (0, 1)

@@ -1,7 +1,7 @@
 """Selects what a backup keeps of a queue's state, and splits that into pages for a restore. Pure.
 
 A queue hands out single records as jobs. Its state in a partition is a `cursor`, from which on every record is still a
-job, the unfinished `jobs` below the cursor, and a `floor`, below which no job can be retried.
+job, the unfinished `jobs` below the cursor, and a `floor`, the offset of the last purge.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -8,12 +8,13 @@ confirmation, and then use exactly those offsets.
 import re
 import sys
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Annotated, Literal
 
 import typer
 
-from penstock.client import Admin, InvalidRequestError, QueueOffset, RetriedJobs, TopicPartition
+from penstock.client import Admin, InvalidRequestError, PenstockError, QueueOffset, RetriedJobs, TopicPartition
 from penstock.client.cli.common.arguments import confirm
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, say, show
 from penstock.client.cli.common.times import place_option
@@ -38,6 +39,8 @@ def retry(
     The queue reads its dead letters from where the last retry ended, and opens their jobs again, also those whose
     records are deleted. Nothing is published. Exit code 1 if some are left although --max-jobs is not reached.
 
+    In an ordered queue, a retried job runs after the newer jobs of its key that have run meanwhile.
+
     \b
     Examples:
       penstock queue retry mailing --dry-run
@@ -46,6 +49,8 @@ def retry(
 
     async def once(admin: Admin) -> int:
         result = await admin.retry_jobs(name, max_jobs=max_jobs, validate_only=settings.dry_run)
+        if result.retried:
+            await _tell_of_order(admin, name)
         document = {"queue": name, **asdict(result), "dry_run": settings.dry_run}
         table = OutputTable(
             ("retried", "skipped", "more"), [(result.retried, result.skipped, str(result.more).lower())]
@@ -58,12 +63,18 @@ def retry(
     return ask_about_queues(settings, once)
 
 
+async def _tell_of_order(admin: Admin, name: str) -> None:
+    with suppress(PenstockError):  # the retry has happened, and its user may lack the right to describe
+        if (await admin.describe_queue(name)).summary.settings.ordered:
+            say(f"queue {name!r} is ordered, but retried jobs run after the newer ones of their keys that are done")
+
+
 def _retry_lines(name: str, result: RetriedJobs, *, dry_run: bool, is_cut_short: bool) -> list[str]:
     if not (result.retried or result.skipped or result.more):
         return [f"queue {printable(name)} has no dead letters that were not retried yet"]
     lines = [f"{counted(result.retried, 'job')} of queue {printable(name)} {'could be ' * dry_run}retried"]
     if result.skipped:
-        lines.append(f"{result.skipped:,} skipped: retried, dropped, reset or purged already")
+        lines.append(f"{result.skipped:,} skipped: retried, dropped or reset already")
     if is_cut_short:
         describe = command_line("penstock queue describe", name)
         lines.append(f"more are left: run it again. If the queue is full, `{describe}` says why")
@@ -114,7 +125,7 @@ def purge(
     name: Name,
     topic: Annotated[list[str] | None, typer.Option("--topic", metavar="TOPIC", help="Only in it. Repeatable.")] = None,
 ) -> int:
-    """Drop the jobs that wait now, also those that were put back or are delayed, and the dead letters.
+    """Drop the jobs that wait now, also those that were put back or are delayed. Dead letters stay.
 
     Workers may go on. Jobs that are taken may still be settled, but do not come again. The records stay, unless their
     topic has finished_retention_ms.
@@ -127,17 +138,14 @@ def purge(
 
     async def once(admin: Admin) -> int:
         result = await admin.purge_queue(name, topics=topic or None, validate_only=True)
-        letters = await retryable_letters(admin, name, topic or None)
-        if (result.purged or letters) and not settings.dry_run:
-            dropped = counted(result.purged, "waiting job") + (letters and f" and {letters}")
+        if result.purged and not settings.dry_run:
+            dropped = counted(result.purged, "waiting job")
             confirm(settings, f"{RECORDS_MAY_GO} Drop {dropped} of queue {printable(name)}?")
             result = await admin.purge_queue(name, below=result.below)
         below = [offset_document(one) for one in result.below]
         document = {"queue": name, "purged": result.purged, "below": below, "dry_run": settings.dry_run}
         text = f"{counted(result.purged, 'job')} of queue {printable(name)} {'could be ' * settings.dry_run}purged"
         text = text if result.purged else f"no job of queue {printable(name)} waits"
-        if letters:
-            say(f"a purge drops {letters} too")
         show(
             settings, document, OutputTable(("purged",), [(result.purged,)]) if settings.format is Format.TSV else text
         )

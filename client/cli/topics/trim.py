@@ -74,7 +74,11 @@ def trim(  # noqa: PLR0913  the options of the command
         confirm(
             settings, f"Permanently delete {deleted_count} offsets from {len(new_starts)} partition(s) of {topic_name}?"
         )
-        return _show(settings, old_starts, await admin.trim_topic(topic_name, points, topic_id=topic_id), affected)
+        trimmed = await admin.trim_topic(topic_name, points, topic_id=topic_id)
+        if any(one.log_start_offset is not None and one.log_start_offset < points[one.partition] for one in trimmed):
+            say("retried jobs need some of these dead letters, so those and the later ones stay in the topic for now")
+            say("no retry opens them any more. To free their space, trim again when those jobs are finished")
+        return _show(settings, old_starts, trimmed, affected)
 
     return ask(settings, once)
 

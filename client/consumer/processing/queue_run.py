@@ -313,6 +313,9 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _stop_at(self, job: Job, failure: Failure) -> None:
         """End the run. The job is not lost for that, whatever the policy.
 
+        A supervisor may restart the worker at once. So from its second attempt on, the job has the default backoff, or
+        a short outage would use up its attempts.
+
         A handler may exit for the fault of another job, as when a pool of processes breaks. So its job becomes a
         suspect, and is given up only when it has run alone.
         """
@@ -322,7 +325,8 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         if Former.UNCOUNTED.applies:
             self._reader.settle(lease, UNTOUCHED, now_ms)
         elif not isinstance(failure.error, SystemExit) or lease.is_only or self._would_be_dropped(lease):
-            outcome, is_given_up = self._settle_failed(lease, 0, reason)
+            delay_ms = delay_after(for_queue(None), lease.attempts, self._rng.random()) if lease.attempts > 1 else 0
+            outcome, is_given_up = self._settle_failed(lease, delay_ms, reason)
         elif lease.is_at_limit and self._reader.separation.runs_alone(lease):
             self._reader.settle(lease, GIVE_UP, now_ms, 0, reason)
             outcome, is_given_up = "given up after its last delivery", True

@@ -238,6 +238,10 @@ async def purge(at: QueueCoordinator, request: v1.PurgeQueueRequest, timeout_s: 
     for one, end in zip(below, await at.offsets(partition_keys(below), timeout_s, latest=LatestOffset()), strict=True):
         one.offset = min(one.offset, end) if request.below else end
     purged = await at.operate(info, partial(operations.purge, below, validate_only=request.validate_only))
+    is_done = request.validate_only
+    while not is_done and _queue(at, info.name).context.by_letter:
+        with after_write(may_have_written=True):
+            is_done = await at.operate(info, partial(operations.purge_retried, below))
     return v1.PurgeQueueResponse(below=below, purged=purged)
 
 
@@ -264,7 +268,11 @@ async def reset(at: QueueCoordinator, request: v1.ResetQueueRequest, timeout_s: 
     reopened = offsets or partitions_of(at, [name for name in forgotten if name in at.dependencies.image().topic_ids])
     ends = await _letter_ends(at, info, {one.topic for one in reopened}, timeout_s)
     search = await _search(at, ends, [(one.partition,) for one in reopened], _queue(at, info.name).retried, timeout_s)
-    await at.operate(info, partial(operations.reset, offsets, forgotten, search, validate_only=request.validate_only))
+    keys, starts = partition_keys(offsets), None
+    if keys and to != "latest" and _queue(at, info.name).context.by_letter:
+        starts = dict(zip(keys, await at.offsets(keys, timeout_s / 4, earliest=EarliestOffset()), strict=True))
+    change = partial(operations.reset, offsets, forgotten, search, starts=starts, validate_only=request.validate_only)
+    await at.operate(info, change)
     return v1.ResetQueueResponse(offsets=offsets)
 
 

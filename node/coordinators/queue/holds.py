@@ -1,18 +1,19 @@
 """Finds a queue's holds: in each partition, the lowest offset that `finished_retention_ms` must keep for it (rule 82).
 
 A queue needs the records of its unfinished jobs. Of its dead letters, it needs those that no retry has passed, and
-those whose jobs are open again. Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
+those whose jobs are open again. The latter are kept from trims and retention too (rule 81).
+Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib
 from functools import partial
 
-from penstock.internal.v1.queues_pb2 import QueueHolds
+from penstock.internal.v1.queues_pb2 import QueueHolds, RecordHold
 from penstock.node.coordinators.queue.administration import queue_info
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.letter_scans import bounds_of
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.operations import letter_partitions
+from penstock.node.coordinators.queue.operations import letter_partitions, move_retry_position
 from penstock.node.coordinators.queue.partition import NO_EPOCH
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.protocol.errors import PenstockError
@@ -22,6 +23,11 @@ from penstock.raft.metadata.command import LETTER_LEVEL
 async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> QueueHolds:
     """Return the queue's holds."""
     info, read = queue_info(at, request.queue), partial(_holds, request)
+    if request.HasField("deletion"):
+        give_way = partial(_before_deletion, request)
+        return await at.operate(info, give_way) if request.committed else give_way(at.core.view(info))
+    if not request.topic_ids:
+        return QueueHolds(queue=request.queue, jobs_in_letters=_jobs_in_letters(at.core.view(info)))
     found, needed = await at.operate(info, read) if request.committed else read(at.core.view(info))
     if found.holds and not await _may_go(at, needed):
         for hold in found.holds:
@@ -46,6 +52,27 @@ def _holds(request: QueueHolds, queue: Queue) -> tuple[QueueHolds, dict[TopicPar
             cause = "may still retry the dead letter there"
             response.holds.add(topic_id=topic_id, partition=index, offset=offset, last_epoch=NO_EPOCH, cause=cause)
     return response, needed
+
+
+def _before_deletion(request: QueueHolds, queue: Queue) -> QueueHolds:
+    """Return the first of the letters to be deleted that an open job needs. In a step, retire them all."""
+    dlq, end = (request.deletion.topic_id, request.deletion.partition), request.deletion.offset
+    if request.committed and end > queue.retried.get(dlq, 0):
+        move_retry_position(queue, dlq, end)
+    first = min((letter.offset for letter in queue.context.by_letter if letter[:2] == dlq), default=end)
+    holds = [RecordHold(topic_id=dlq[0], partition=dlq[1], offset=first)] if first < end else []
+    return QueueHolds(queue=request.queue, holds=holds)
+
+
+def _jobs_in_letters(queue: Queue) -> int:
+    """Count the jobs that may have nothing but their letters. One that is given up again needs a topic that works."""
+    topics = queue.context.coordinator.image.topics
+    compacted = {topic_id for topic_id in queue.partitions if topic_id in topics and topics[topic_id].config.compacts}
+    return sum(
+        entry.partition.letter_to_read(entry) is not None or entry.partition.topic_id in compacted
+        for letter, entry in queue.context.by_letter.items()
+        if entry.parcel is None and letter.topic_id in topics
+    )
 
 
 async def _may_go(at: QueueCoordinator, needed: dict[TopicPartition, int]) -> bool:

@@ -96,5 +96,5 @@ class LetterCounter:
 def _basis(queue: Queue, dlq: TopicPartition) -> tuple[object, ...]:
     """Return what decides which letters count."""
     notes = frozenset(row for row in queue.retried.items() if row[0] != dlq == (row[0][0][:16], row[0][1]))
-    floors = tuple((one.topic_id, one.index, one.floor) for one in queue.all_partitions())
-    return notes, floors, tuple(queue.topics.values())
+    partitions = tuple((one.topic_id, one.index) for one in queue.all_partitions())
+    return notes, partitions, tuple(queue.topics.values())

@@ -223,6 +223,20 @@ def purge(below: Sequence[v1.QueueOffset], queue: Queue, *, validate_only: bool)
     return purged
 
 
+def purge_retried(below: Sequence[v1.QueueOffset], queue: Queue) -> bool:
+    """After `purge`, drop some of the jobs there that a retry has opened. Return whether none is left.
+
+    The floor does not apply to those, since a purge leaves the letters below it to a later retry.
+    """
+    ends = {(one.topic_id, one.partition): one.offset for one in below}
+    retried = (one for one in queue.context.by_letter.values() if one.parcel is None)
+    purged = (one for one in retried if one.offset < ends.get((one.partition.topic_id, one.partition.index), 0))
+    entries = list(islice(purged, STEP_CHANGES))
+    for entry in entries:
+        entry.partition.purge_retried(entry)
+    return len(entries) < STEP_CHANGES
+
+
 def letter_partitions(image: MetadataImage, info: QueueInfo, topics: Iterable[str]) -> list[TopicPartition]:
     """Return the partitions of the topics that take a queue's dead letters from these topics, as far as they exist."""
     named = info.settings.dead_letter_topic
@@ -285,9 +299,13 @@ def reset(
     search: LetterSearch,
     queue: Queue,
     *,
+    starts: Mapping[TopicPartition, int] | None = None,
     validate_only: bool,
 ) -> None:
-    """Restart at these offsets, and forget these topics. A new topic's other partitions begin at their log start."""
+    """Restart at these offsets, and forget these topics. A new topic's other partitions begin at their log start.
+
+    A reset to a log's start, as `starts` has it, skips no job. So the retried jobs whose records are deleted stay.
+    """
     queue.check_unused()
     image = queue.context.coordinator.image
     topics = [topic_named(image, *named) for named in {(one.topic, one.topic_id): None for one in offsets}]
@@ -308,7 +326,11 @@ def reset(
         queue.meet(topic)
     for one in offsets:
         partition = queue.partitions[one.topic_id][one.partition]
-        partition.clear(one.offset, min(partition.floor, one.offset))  # purged letters stay purged
+        skips_nothing = starts is not None and one.offset <= starts[one.topic_id, one.partition]
+        kept = [job for job in partition.entries.values() if skips_nothing and job.letter and job.offset < one.offset]
+        partition.clear(one.offset)
+        for job in kept:
+            partition.add(Entry(partition, job.offset, job.size, job.key_hash, job.append_time_ms, letter=job.letter))
         retire(queue, partition, one.offset, _ends_of(search, queue, one.topic_id, one.partition), onward=True)
 
 
@@ -350,7 +372,7 @@ _FoundLetters: TypeAlias = Iterator[tuple[TopicPartition, Letter, QueuePartition
 def retryable(queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]) -> _FoundLetters:
     """Yield a queue's own dead letters, each with its record's partition, or None if it cannot be retried."""
     for dlq, letter, partition in unretired(queue, letters):
-        lowest = 0 if partition is None or letter.has_content else partition.log_start_offset
+        lowest = 0 if partition is None or letter.has_content else partition.lowest_offset
         yield dlq, letter, partition if partition is not None and lowest <= letter.offset < partition.cursor else None
 
 
@@ -363,7 +385,7 @@ def unretired(queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]) 
     own_letters = ((dlq, one) for dlq, found in letters.items() for one in found if one.source in by_source)
     for dlq, letter in own_letters:  # others are of another queue, or a former topic
         partition = next(iter(by_source[letter.source][letter.partition : letter.partition + 1]), None)
-        if partition is None or letter.offset < partition.floor:
+        if partition is None:
             yield dlq, letter, None
             continue
         source_key = partition.topic_id, partition.index
@@ -399,12 +421,17 @@ def retry(piece: RetryPiece, queue: Queue) -> Retried:
         if piece.position is not None:
             _reopen(partition, piece.dlq, letter)
     if piece.position not in {None, position}:
-        for key, end in list(queue.retried.items()):
-            if (key[0][:16], key[1]) == piece.dlq and end <= position:  # the new position implies this note
-                queue.changed_retried[key] = None
-                del queue.retried[key]
-        queue.retried[piece.dlq], queue.changed_retried[piece.dlq] = position, None
+        move_retry_position(queue, piece.dlq, position)
     return Retried(retried, skipped, position, position != piece.next_offset)
+
+
+def move_retry_position(queue: Queue, dlq: TopicPartition, position: int) -> None:
+    """Retire all letters below an offset."""
+    for key, end in list(queue.retried.items()):
+        if (key[0][:16], key[1]) == dlq and end <= position:  # the new position implies this note
+            queue.changed_retried[key] = None
+            del queue.retried[key]
+    queue.retried[dlq], queue.changed_retried[dlq] = position, None
 
 
 # ---- single jobs
@@ -628,16 +655,15 @@ def _restore_partition(
 
 def _restore_job(job: v1.OpenJob, partition: QueuePartition, letters_id: bytes) -> bool:
     """Open a job as a backup or a mirror has it. Return whether that has changed anything."""
-    is_dying = job.HasField("give_up_reason")
-    if job.offset in partition.entries or not (0 if is_dying else partition.floor) <= job.offset < partition.cursor:
+    is_dying, has_letter = job.HasField("give_up_reason"), bool(letters_id) and job.HasField("letter")
+    lowest = 0 if is_dying or has_letter else partition.lowest_offset
+    if job.offset in partition.entries or not lowest <= job.offset < partition.cursor:
         return False
     ordering_key = job.key_hash if partition.queue.info.settings.ordered else 0
     entry = Entry(partition, job.offset, job.size, ordering_key, job.append_time_ms)
     entry.deliveries, entry.due_ms = job.deliveries, job.due_ms
-    if letters_id and job.HasField("letter"):
+    if has_letter:
         entry.letter = LetterPlace(letters_id, job.letter.partition, job.letter.offset)
-    elif not is_dying and job.offset < partition.log_start_offset:
-        return False
     partition.add(entry)
     if is_dying:
         partition.give_up(entry, shortened(job.give_up_reason))

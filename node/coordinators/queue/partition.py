@@ -143,6 +143,8 @@ class Entry:
     """For a suspect: lower turns are delivered first. This is not stored either."""
     letter: LetterPlace | None = None
     """The dead letter by which a retry has opened it. That has its content if the record is deleted."""
+    is_compacted: bool = False
+    """With a `letter`: a read has shown that compaction has removed the record. It is not stored."""
     due_ms: int = 0
     backoff_ms: int = 0
     """The delay with which a worker put the job back."""
@@ -274,7 +276,7 @@ class QueuePartition:
         self.cursor = LOG_START
         self.cursor_epoch = NO_EPOCH  # the leader epoch of the record before the cursor
         self.floor = 0
-        """The offset of the last purge. Nothing below it, or below the log start, is delivered."""
+        """The offset of the last purge. Below it, or below the log start, only jobs with a `letter` are delivered."""
         self.log_start_offset = 0
         self.totals = [0] * len(Total)
         self.entries: dict[int, Entry] = {}
@@ -521,12 +523,12 @@ class QueuePartition:
         return max(self.floor, self.log_start_offset)
 
     def _is_stale(self, entry: Entry) -> bool:
-        """Whether a job was purged, or has neither a record nor a dead letter."""
-        return entry.offset < (self.lowest_offset if entry.letter is None else self.floor)
+        """Whether a job was purged or its record is deleted, and it has no dead letter to go by."""
+        return entry.letter is None and entry.offset < self.lowest_offset
 
     def letter_to_read(self, entry: Entry) -> LetterPlace | None:
         """Return the dead letter that has a job's content, if its record is deleted."""
-        return entry.letter if entry.offset < self.log_start_offset else None
+        return entry.letter if entry.is_compacted or entry.offset < self.log_start_offset else None
 
     @property
     def is_full(self) -> bool:
@@ -755,9 +757,12 @@ class QueuePartition:
                 self.cache(entry, content)
         while (offset := self.first_lacking()) is not None and first_offset <= offset < next_offset:
             # One that was read has just become deliverable, as an earlier record of its key was dropped.
-            if offset in read_offsets or self.letter_to_read(self.entries[offset]):
+            if offset in read_offsets:
                 return
-            self._discard(self.entries[offset])
+            if (entry := self.entries[offset]).letter is not None:
+                entry.is_compacted = True
+                return
+            self._discard(entry)
 
     def cache(self, entry: Entry, content: JobContent) -> None:
         """Keep the content of an open job that was read again, if it is needed now or there is room."""
@@ -806,13 +811,21 @@ class QueuePartition:
                 self._unpack(parcel)
 
     def purge(self, offset: int) -> int:
-        """Stop delivering jobs below an offset. Return the number of waiting jobs that this drops."""
-        if offset <= self.floor:
-            return 0
+        """Stop delivering jobs below an offset. Return how many wait there, with those for `purge_retried`."""
         waiting = self.waiting_below(offset)
-        self.floor = offset
-        self._skip_to(offset, Total.PURGED)
+        if offset > self.floor:
+            self.floor = offset
+            self._skip_to(offset, Total.PURGED)
         return waiting
+
+    def purge_retried(self, entry: Entry) -> None:
+        """Let the floor apply to a job that a retry has opened. A lease goes on (rule 48)."""
+        if entry.lease is None:
+            self._discard(entry)
+        elif entry.letter is not None:
+            del self.queue.by_letter[entry.letter]
+            entry.letter = None
+            self._note(entry.offset)
 
     def waiting_below(self, offset: int) -> int:
         """Return how many jobs below an offset are waiting. Records from the cursor on are counted by offsets."""

@@ -315,7 +315,7 @@ class ReadPlanner:
             if entry is not None and (content := content_in(letter, entry.partition.index, entry.offset)) is not None:
                 readable.add(letter.offset)
                 is_wanted = entry.partition in self.active and queue.coordinator.has_spare_cache
-                if (is_wanted or entry.partition is partition) and entry.partition.letter_to_read(entry):
+                if is_wanted or entry.partition is partition:
                     entry.partition.cache(entry, content)
 
         def is_missing(letter: LetterPlace) -> bool:

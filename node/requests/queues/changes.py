@@ -8,6 +8,7 @@ from weakref import WeakValueDictionary
 
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.internal.v1.queues_pb2 import QueueHolds
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
@@ -16,7 +17,7 @@ from penstock.node.guard.access.audit import MAX_USER_DETAILS, note_settings
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
-from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
+from penstock.node.requests.queues.router import CHECK_UNUSED, FIND_HOLDS, QueueRouter
 from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
 from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.protocol.errors import PenstockError
@@ -150,6 +151,8 @@ class QueueChanges:
                 settings = self._checked(change(info.settings), info.settings, caller)
                 _note(info.settings, settings)
                 await self._check_target(info, settings.dead_letter_topic, deadline_s)
+                if settings.dead_letter_topic != info.settings.dead_letter_topic and not is_copy:
+                    await self._check_letters_unneeded(name, deadline_s)
                 altered = metadata.AlterQueue(
                     name=name,
                     queue_epoch=info.queue_epoch,
@@ -174,6 +177,13 @@ class QueueChanges:
             if target in description.summary.topics:
                 text = f"queue {info.name!r} takes jobs from topic {target!r}, so that cannot be its dead-letter topic"
                 raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+    async def _check_letters_unneeded(self, name: str, deadline_s: float) -> None:
+        """Refuse to leave a dead-letter topic that has the content of jobs: backups and mirrors would lose them."""
+        holds = await self._router.call(FIND_HOLDS, QueueHolds(queue=name), deadline_s - loop_s())
+        if holds.jobs_in_letters:
+            text = f"queue {name!r} has retried jobs ({holds.jobs_in_letters:,}) that need their dead letters"
+            raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: change its dead-letter topic when they are finished")
 
     async def delete(self, name: str, timeout_s: float, *, force: bool, validate_only: bool) -> None:
         """Delete a queue and its default dead-letter topics. Raises UNKNOWN_QUEUE, and without `force` QUEUE_IN_USE."""

@@ -17,6 +17,7 @@ from penstock.node.network.api_messages import topic_message
 from penstock.node.partitions import Partition
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
+from penstock.node.requests.queues.needed_letters import NeededLetters
 from penstock.node.requests.queues.priority_topics import PriorityTopics
 from penstock.node.requests.tier_searches import TierSearches
 from penstock.node.requests.trims import log_trimmed
@@ -45,11 +46,13 @@ class TopicService(services.TopicServiceServicer):
         reader: MetadataReader,
         controller: ControllerClient,
         priority_topics: PriorityTopics | None = None,
+        needed_letters: NeededLetters | None = None,
     ) -> None:
         self._locator = locator
         self._reader = reader
         self._controller = controller
         self._priority_topics = priority_topics
+        self._trim_partition = Partition.trim if needed_letters is None else needed_letters.trim
         self._tier_searches = TierSearches()
 
     async def CreateTopic(self, request: pb.CreateTopicRequest, context: Context) -> pb.CreateTopicResponse:  # noqa: N802
@@ -147,7 +150,7 @@ class TopicService(services.TopicServiceServicer):
             if isinstance(found, PenstockError):
                 raise found
             offset = await _trim_position(partition, trim, epoch) if found is None else found
-            start = await partition.trim(offset, epoch, timeout_s)
+            start = await self._trim_partition(partition, offset, epoch, timeout_s)
         except PenstockError as error:
             explained = self._locator.explain(error, trim.topic_id, trim.partition)
             return pb.PartitionTrimResult(error=to_status(explained))

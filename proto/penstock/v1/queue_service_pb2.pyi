@@ -1389,7 +1389,7 @@ class RetryJobsResponse(_message.Message):
     MORE_FIELD_NUMBER: _builtins.int
     retried: _builtins.int
     skipped: _builtins.int
-    """retried, dropped or reset already, or purged"""
+    """retried, dropped or reset already"""
     more: _builtins.bool
     """letters are left: because of max_jobs, the deadline, or the queue's max_open"""
     def __init__(
@@ -1671,7 +1671,7 @@ class QueuePartitionState(_message.Message):
     cursor: _builtins.int
     """from here on, all records are jobs; below, only `jobs`. -1: the log start"""
     floor: _builtins.int
-    """nothing below can be retried"""
+    """of the last purge: below it, only jobs with a letter are delivered"""
     topic_id: _builtins.bytes
     """as it was read; a restore ignores it"""
     @_builtins.property

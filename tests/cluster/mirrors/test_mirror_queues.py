@@ -299,3 +299,52 @@ async def test_a_queue_whose_letters_are_not_mirrored_is_left_out(sites, queues)
         await sites.leaves_out("its dead letters are in topic")
     with pytest.raises(PromotionRefusedError, match="its dead letters are in topic"):
         await sites.promote()
+
+
+async def give_up_another(sites, there, dead):
+    await sites.write(1)
+    await there.settle(await there.take_exactly(1), GIVE_UP)
+    await there.until(dead=dead, dying=0)
+
+
+async def with_a_copied_letter(sites, queues):
+    """Return the name of its topic, whose first copy is complete."""
+    letters = f"{sites.name}.__dead__.{sites.name}"
+    await give_up_another(sites, queues[0], 1)
+    async with sites.mirror():
+        await has_progress(queues[1], 1)
+        await replace(sites, name=letters).reaches(1)
+        await replace(sites, name=letters).leaves_out("")
+    return letters
+
+
+@pytest.mark.parametrize("is_mirrored", [True, False], ids=["by the mirror", "by the promotion"])
+async def test_letters_that_were_retried_and_deleted_during_an_outage_are_skipped(sites, queues, is_mirrored):
+    there, here = queues
+    letters = await with_a_copied_letter(sites, queues)
+    await give_up_another(sites, there, 2)
+    await sites.admin.retry_jobs(sites.name)
+    await there.settle(await there.take_exactly(2))
+    await sites.admin.trim_topic(letters, 2)
+    await give_up_another(sites, there, 1)
+    if is_mirrored:
+        async with sites.mirror():
+            await has_progress(here, 3)
+    await sites.promote()
+    assert (await sites.target.retry_jobs(sites.name)).retried == 1
+    assert await offsets(here, 1) == [2]
+
+
+async def test_a_queue_whose_letter_topic_was_created_again_waits_for_a_new_copy(sites, queues):
+    there, here = queues
+    letters = await with_a_copied_letter(sites, queues)
+    await sites.admin.delete_topic(letters)
+    await give_up_another(sites, there, 1)
+    async with sites.mirror():
+        await sites.leaves_out("was created again at the source")
+        await has_progress(here, 1)
+        await sites.target.delete_topic(letters)
+        await has_progress(here, 2)
+    await sites.force(validate_only=False)
+    assert (await sites.target.retry_jobs(sites.name)).retried == 1
+    assert await offsets(here, 1) == [1]

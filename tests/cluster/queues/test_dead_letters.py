@@ -8,12 +8,14 @@ from dataclasses import replace
 
 import grpc
 import pytest
-from confluent_kafka import AcknowledgeType, ShareConsumer
+from confluent_kafka import AcknowledgeType, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient
 
-from penstock.client import blocking
+from penstock.client import PenstockError, blocking
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.health_advice import CONDITIONS
+from penstock.protocol.reasons import Reason
 from tests.cluster.conftest import CALM
 from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs
 from tests.cluster.queues.queueing import GIVE_UP, PATIENCE_S
@@ -166,7 +168,6 @@ def test_no_command_takes_dead_letters_without_saying_so(shell, admin, jobs):
     admin.create_topic(other := f"{jobs.queue}-other", 1)
     for command, words in (
         (("queue", "alter", jobs.queue, "--dead-letter-topic", other), "3 dead letters"),
-        (("queue", "purge", jobs.queue), "3 dead letters"),
         (("queue", "delete", jobs.queue, "--force"), "3 dead letters"),
         (("topic", "trim", jobs.dead, "--everything"), "would lose up to 3 dead letter(s)"),
         (("topic", "alter", jobs.dead, "--config", "retention_ms=1"), "would lose up to 3 dead letter(s)"),
@@ -179,18 +180,74 @@ def test_no_command_takes_dead_letters_without_saying_so(shell, admin, jobs):
     assert admin.retry_jobs(jobs.queue, validate_only=True).retried == 3
 
 
-@pytest.mark.parametrize("way", ["job", "purge", "advice"])
+@pytest.mark.parametrize("way", ["job", "advice"])
 def test_dead_letters_are_dropped(shell, admin, jobs, way):
     give_up(jobs, 1)
     (advice,) = re.findall(r"`penstock (topic trim.*?)`", CONDITIONS["JOBS_GIVEN_UP"][1])
     commands = {
         "job": ("queue", "job", "drop", jobs.queue, f"{jobs.topic}:0:0"),
-        "purge": ("queue", "purge", jobs.queue, "--yes"),
         "advice": (*advice.replace("TOPIC", jobs.dead).split(), "--yes"),
     }
     shell(*commands[way])
     jobs.until(dead=0)
     assert admin.retry_jobs(jobs.queue).retried == 0
+
+
+def test_a_purge_leaves_dead_letters_and_drops_retried_jobs(shell, admin, jobs):
+    give_up(jobs, 3)
+    admin.retry_jobs(jobs.queue, max_jobs=1)
+    jobs.send(1)
+    assert shell("queue", "purge", jobs.queue, "--yes")["purged"] == 2
+    jobs.until(waiting=0, dead=2)
+    assert admin.retry_jobs(jobs.queue).retried == 2
+    assert jobs.take_all(2) == [(1, 1), (2, 1)]
+
+
+def retry_two_of_four_without_records(admin, jobs):
+    """Job 0 is retried and done, 1 is retried and waits, 2 and 3 are dead."""
+    give_up(jobs, 4)
+    admin.trim_topic(jobs.topic, 4)
+    admin.retry_jobs(jobs.queue, max_jobs=1)
+    jobs.take_all(1)
+    admin.retry_jobs(jobs.queue, max_jobs=1)
+
+
+@pytest.mark.parametrize("client", ["command", "kafka"])
+def test_a_trim_drops_the_dead_letters_but_no_retried_job(shell, admin, jobs, client):
+    retry_two_of_four_without_records(admin, jobs)
+    if client == "command":
+        assert "retried jobs need" in shell.run("topic", "trim", jobs.dead, "--everything", "--yes").err
+    else:
+        kafka = AdminClient({"bootstrap.servers": jobs.bootstrap})
+        (deleted,) = kafka.delete_records([TopicPartition(jobs.dead, 0, -1)]).values()
+        assert deleted.result(PATIENCE_S).low_watermark == 1
+    assert (log_start(admin, jobs.dead), admin.retry_jobs(jobs.queue).retried) == (1, 0)
+    assert jobs.take_all(1) == [(1, 1)]
+    assert admin.trim_topic(jobs.dead, "everything")[0].log_start_offset == 4
+
+
+def test_retention_waits_for_a_retried_job(admin, jobs):
+    retry_two_of_four_without_records(admin, jobs)
+    admin.alter_topic(jobs.dead, {"retention_ms": 1})
+    assert wait_until(lambda: log_start(admin, jobs.dead)) == 1
+    assert jobs.take_all(1) == [(1, 1)]
+    wait_until(lambda: log_start(admin, jobs.dead) == 4)
+
+
+def test_a_queue_keeps_its_dead_letter_topic_while_a_retried_job_needs_it(admin, jobs):
+    retry_two_of_four_without_records(admin, jobs)
+    admin.create_topic(other := f"{jobs.queue}-other", 1)
+    with pytest.raises(PenstockError, match=r"retried jobs \(1\)") as refused:
+        admin.alter_queue(jobs.queue, dead_letter_topic=other)
+    assert refused.value.reason is Reason.QUEUE_IN_USE
+    jobs.take_all(1)
+    assert admin.alter_queue(jobs.queue, dead_letter_topic=other).dead_letter_topic == other
+
+
+def test_a_retry_says_that_it_breaks_the_order(shell, admin, jobs):
+    admin.create_queue(jobs.queue, [jobs.topic], ordered=True)
+    give_up(jobs, 1)
+    assert "run after the newer ones of their keys" in shell.run("queue", "retry", jobs.queue).err
 
 
 @pytest.mark.parametrize("suffix", ["", "-renamed"])

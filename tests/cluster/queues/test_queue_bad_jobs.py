@@ -9,6 +9,7 @@ import time
 import pytest
 
 from penstock.client import Consumer, DeadLetter, HandlerError, Retry, Skip, Stop, blocking
+from penstock.client.consumer.processing import policies
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, process_until, told, worker
 from tests.waiting import until
@@ -52,7 +53,8 @@ async def open_jobs(queue):
         (SystemExit(2), lambda dead: Retry(then=DeadLetter(dead))),
     ],
 )
-async def test_a_job_that_ends_each_worker_becomes_a_dead_letter(calm_cluster, error, policy):
+async def test_a_job_that_ends_each_worker_becomes_a_dead_letter(calm_cluster, monkeypatch, error, policy):
+    monkeypatch.setattr(policies, "QUEUE_BACKOFF_MS", 0)
     async with raw_queue(calm_cluster) as queue:
         await queue.send(b"bad", *numbers(50))
         seen = []

@@ -57,6 +57,16 @@ async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, c
     assert "With PENSTOCK_COMPAT=0.12, `process` of a queue without `on_failure` raises `HandlerError`" in caplog.text
 
 
+async def test_a_job_that_stops_its_worker_again_waits(node):
+    async with raw_queue(node, letters=False) as queue:
+        await queue.send(b"job")
+        for delayed in (0, 1):
+            with pytest.raises(HandlerError):
+                async with worker(queue) as consumer:
+                    await consumer.process(fail, on_failure=Stop())
+            await queue.until(put_back=1, delayed=delayed)
+
+
 @pytest.mark.parametrize("policy", [None, Skip(), Stop()])
 async def test_a_job_that_exits_in_its_only_delivery_is_a_dead_letter(node, policy):
     async with raw_queue(node, letters=False, max_deliveries=1) as queue:

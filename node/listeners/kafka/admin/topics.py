@@ -284,7 +284,8 @@ async def _trim(
             detail: Detail = {"topic": name, "partition": asked.partition_index}
             detail |= {"everything": True} if offset is None else {"before_offset": offset}
             with noting(detail):
-                detail["start_offset"] = start = await partition.trim(offset, None, timeout_s)
+                trim = context.services.queues.needed_letters.trim
+                detail["start_offset"] = start = await trim(partition, offset, None, timeout_s)
     except PenstockError as error:
         return DeleteRecordsPartitionResult(asked.partition_index, -1, code_of(error))
     return DeleteRecordsPartitionResult(asked.partition_index, start, ErrorCode.NONE)

@@ -416,13 +416,23 @@ class QueueHolds(_message.Message):
     TOPIC_IDS_FIELD_NUMBER: _builtins.int
     COMMITTED_FIELD_NUMBER: _builtins.int
     HOLDS_FIELD_NUMBER: _builtins.int
+    DELETION_FIELD_NUMBER: _builtins.int
+    JOBS_IN_LETTERS_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     committed: _builtins.bool
     """answer through a step, so that the state is a committed one"""
+    jobs_in_letters: _builtins.int
+    """for a request without either: retried jobs that have no record"""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
     def holds(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecordHold]: ...
+    @_builtins.property
+    def deletion(self) -> Global___RecordHold:
+        """In a request, in place of topic_ids: the dead letters below this offset are to be deleted. The
+        response has a hold if an open job needs one of them. With `committed`, the queue retires them.
+        """
+
     def __init__(
         self,
         *,
@@ -430,10 +440,12 @@ class QueueHolds(_message.Message):
         topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         committed: _builtins.bool = ...,
         holds: _abc.Iterable[Global___RecordHold] | None = ...,
+        deletion: Global___RecordHold | None = ...,
+        jobs_in_letters: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deletion", b"deletion"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "holds", b"holds", "queue", b"queue", "topic_ids", b"topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "deletion", b"deletion", "holds", b"holds", "jobs_in_letters", b"jobs_in_letters", "queue", b"queue", "topic_ids", b"topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

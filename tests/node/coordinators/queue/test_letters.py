@@ -6,9 +6,11 @@ from functools import partial
 import pytest
 
 from penstock.node.coordinators.queue import operations
-from penstock.node.coordinators.queue.messages import DONE, GIVE_UP
+from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin, letter_of
+from penstock.node.coordinators.queue.messages import AGAIN, DONE, GIVE_UP
 from penstock.node.coordinators.queue.operations import Letter, RetryPiece
 from penstock.node.coordinators.queue.queue import IDLE_MS, Queue
+from penstock.node.coordinators.queue.reads import ReadResult
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
 from tests.mutation import Edit
@@ -22,6 +24,9 @@ COPY = b"c" * 16
 
 class Letters(Stand):
     """A stand with the one partition of a dead-letter topic."""
+
+    start, compacted = 0, ()
+    """The records below `start` are deleted, and so are those that are `compacted`."""
 
     def __init__(self, end, **settings):
         super().__init__(end, dead_letter_topic="dead", **settings)
@@ -51,19 +56,44 @@ class Letters(Stand):
         self.core.must_restate = True
         self.wait(1)
         self.replace_coordinator()
+        self.open_jobs()
+        return self.work()
+
+    def open_jobs(self):
         position = self.queue.retried.get(PLACE, 0)
         self.operate(
             partial(operations.retry, RetryPiece(PLACE, position, self.letters[position:], len(self.letters), 99))
         )
-        return self.work()
+
+    def purge(self):
+        below = [v1.QueueOffset(topic_id=MAILS, offset=self.end)]
+        purged = self.operate(partial(operations.purge, below, validate_only=False))
+        assert self.operate(partial(operations.purge_retried, below))
+        return purged
 
     def reset(self, offset):
         offsets = [v1.QueueOffset(topic="mails", topic_id=MAILS, offset=offset)]
-        self.operate(partial(operations.reset, offsets, (), self.ends, validate_only=False))
+        starts = {(MAILS, 0): self.start}
+        self.operate(partial(operations.reset, offsets, (), self.ends, starts=starts, validate_only=False))
 
     def restore(self, pages):
         for page in pages:
             self.operate(partial(operations.restore_state, page, self.ends))
+
+    def _result(self, read):
+        if read.letter is not None:
+            return ReadResult(0, len(self.letters), [*map(self._letter, self.letters)], len(self.letters))
+        result = super()._result(read)
+        if isinstance(result, ReadResult):
+            kept = [one for one in result.contents if one.offset >= self.start and one.offset not in self.compacted]
+            return result._replace(log_start_offset=self.start, contents=kept)
+        return result
+
+    def _letter(self, letter):
+        content = self._content(letter.offset)
+        record = letter_of(LetterOrigin("mailing", "mails", letter.source, 0), DyingJob(letter.offset, 1, "", content))
+        headers = [(one.key, one.value) for one in record.headers]
+        return content._replace(offset=letter.letter_offset, headers=headers, size=1_000)
 
 
 def with_letters():
@@ -97,10 +127,42 @@ def test_a_reset_forwards_neither_retires_letters_nor_revives_them(stand):
     assert stand.retry() == [1, 3]
 
 
-def test_a_reset_does_not_revive_purged_letters(stand):
-    stand.operate(lambda _: stand.partition.purge(2))
-    stand.reset(6)
-    assert stand.retry() == [3, 5]
+def test_a_purge_leaves_the_letters(stand):
+    stand.end = 8
+    assert stand.purge() == 2
+    assert stand.retry() == [1, 3, 5]
+
+
+def test_a_job_that_was_retried_after_a_purge_outlasts_a_restore(stand):
+    stand.purge()
+    stand.open_jobs()
+    stand.restore(pages_of(stand))
+    assert stand.work() == [1, 3, 5]
+
+
+def test_each_purge_drops_the_jobs_that_were_retried_before_it(stand):
+    stand.purge()
+    stand.open_jobs()
+    taken = stand.take(1)
+    assert stand.purge() == 2
+    stand.replace_coordinator()
+    stand.settle(taken, AGAIN)
+    assert (stand.work(), stand.retry(), stand.queue.context.by_letter) == ([], [], {})
+
+
+@pytest.mark.parametrize("deletion", ["start", "compaction"])
+def test_a_retried_job_comes_from_its_letter_whenever_its_record_is_gone(stand, deletion):
+    stand.start, stand.compacted = (4, ()) if deletion == "start" else (0, (1, 3))
+    assert stand.retry() == [1, 3, 5]
+
+
+@pytest.mark.parametrize(("offset", "jobs"), [(4, [1, 3, 4, 5]), (5, [5])], ids=["to the log start", "beyond it"])
+def test_a_reset_to_the_log_start_keeps_the_retried_jobs_before_it(stand, offset, jobs):
+    stand.start = 4
+    stand.open_jobs()
+    stand.reset(offset)
+    stand.replace_coordinator()
+    assert stand.work() == jobs
 
 
 def test_a_forgotten_topic_comes_back_without_letters(stand):

@@ -12,7 +12,7 @@ const jobs = (number) => plural(Number(number), "job");
 export async function retryJobs(queue, done) {
   const found = await counted(() => call("RetryJobs", { queue, validate_only: true }));
   if (!found) return;
-  const skipped = Number(found.skipped) ? ` Skipped: ${jobs(found.skipped)}, retried, dropped, reset or purged already.` : "";
+  const skipped = Number(found.skipped) ? ` Skipped: ${jobs(found.skipped)}, retried, dropped or reset already.` : "";
   if (!Number(found.retried)) {
     notify(`${found.more ? "No job can be retried now: the queue is full or busy." : "There is no job to retry."}${skipped}`);
     return;
@@ -32,17 +32,16 @@ export async function purgeQueue(queue, done) {
   const found = await counted(async () => {
     // The first answer counts all topics, but names only those that the user may see.
     const { below } = await call("PurgeQueue", { queue, validate_only: true });
-    if (!below.length) return { purged: 0, dead: 0 };
-    const [answer, { partitions }] = await Promise.all([call("PurgeQueue", { queue, below, validate_only: true }), call("DescribeQueue", { queue })]);
-    return { ...answer, dead: partitions.reduce((sum, row) => sum + Number(row.counts.dead), 0) };
+    if (!below.length) return { purged: 0 };
+    return call("PurgeQueue", { queue, below, validate_only: true });
   });
   if (!found) return;
-  if (!Number(found.purged) && !found.dead) {
+  if (!Number(found.purged)) {
     notify("No job is waiting.");
     return;
   }
   const input = h("input", { autocomplete: "off", spellcheck: "false", required: true });
-  const text = `This drops ${plural(Number(found.purged), "waiting job")}, and ${found.dead ? plural(found.dead, "dead letter") : "earlier dead letters"} can no longer be retried. Taken jobs may still be settled, but do not come again. The records stay, unless their topic has finished_retention_ms.`;
+  const text = `This drops ${plural(Number(found.purged), "waiting job")}. Dead letters stay. Taken jobs may still be settled, but do not come again. The records stay, unless their topic has finished_retention_ms.`;
   const purge = async () => {
     if (input.value !== queue) throw new Error(`This is not “${queue}”.`);
     notify(`${jobs((await call("PurgeQueue", { queue, below: found.below })).purged)} purged.`);
