@@ -113,6 +113,8 @@ class QueueSummary:
     """The coordinator did not answer, and only the name and the settings are known."""
     warnings: tuple[str, ...] = ()
     """Other things that an operator should know. Each text completes a sentence that begins with "the queue"."""
+    is_counting_dead: bool = False
+    """The coordinator is still reading the dead letters, so `counts.dead` may be far off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,6 +330,7 @@ def _summary(message: pb.QueueSummary) -> QueueSummary:
         dead_letter_error=_error(message, "dead_letter_error"),
         write_error=_error(message, "write_error"),
         warnings=tuple(message.warnings),
+        is_counting_dead=message.is_counting_dead,
         error=_error(message, "error"),
     )
 

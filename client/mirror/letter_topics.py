@@ -1,13 +1,13 @@
-"""Finds the default dead-letter topics that a promotion must take along with their origins.
+"""Finds the default dead-letter topics that a promotion must take along with their origins, or a mirror copy anew.
 
 A queue creates such a topic with its first letter, so the mirror may not have seen it yet.
 """
 
 from collections.abc import Collection, Mapping
 
-from penstock.client.backup.plans.letter_topics import new_name
+from penstock.client.backup.plans.letter_topics import is_letters_of, new_name
 from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.source import MirrorSource
+from penstock.client.mirror.source import MirrorSource, SourceCluster
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
     TargetTopic,
@@ -16,11 +16,13 @@ from penstock.client.mirror.topics import (
     named_factor,
     replication_factor_of,
     selections_of,
+    stop_of_topic,
     uncopied_topics,
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.reasons import Reason
+from penstock.v1.mirror_service_pb2 import MIRROR_STOP_CAUSE_RECREATED
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 
 
@@ -28,6 +30,23 @@ def mirrored_letter_topics(names: Collection[str], present: Mapping[str, TargetT
     """Return the default dead-letter topics of these topics that are mirrored here."""
     same = {name: name for name in names}
     return {name for name, topic in present.items() if topic.mirror and name not in same and new_name(name, same)}
+
+
+def is_outdated(copy: TargetTopic, cluster: SourceCluster, present: Mapping[str, TargetTopic]) -> bool:
+    """Return whether a copy is of a default dead-letter topic that the source has deleted and created again.
+
+    The source has dropped those letters, and the jobs of its new ones may soon have no records. That holds only while
+    their origin is still the one that is copied. Otherwise the letters stay with its copy.
+    """
+    stop = stop_of_topic(cluster, copy.setting.origin)
+    if stop is None or stop.cause != MIRROR_STOP_CAUSE_RECREATED:
+        return False
+    origins = (one.setting.origin for one in present.values() if one.mirror)
+    return any(
+        one.cluster_id == cluster.cluster_id and stop_of_topic(cluster, one) is None
+        for one in origins
+        if is_letters_of(copy.setting.origin.topic, one.topic)
+    )
 
 
 async def copy_new_letter_topics(source: MirrorSource, target: MirrorTarget, topics: Collection[TargetTopic]) -> None:

@@ -345,27 +345,9 @@ def _origins(topic: TargetTopic) -> Iterator[str]:
             yield name
 
 
-async def _replaced_topics(source: PenstockSource, copies: _TopicCopies, wanted: Collection[str]) -> Names:
-    """Return those of the `wanted` topics that the source has created again, so that their copies are of others."""
-    here = {name: copies.present.get(copies.names.get(name, "")) for name in wanted}
-    mirrored = {name: topic for name, topic in here.items() if topic is not None and topic.mirror}
-    there = (await source.outline(mirrored.__contains__)).topics if mirrored else {}
-    return {
-        name: topic.name
-        for name, topic in mirrored.items()
-        if name in there and there[name].topic_id != topic.setting.origin.topic_id
-    }
-
-
-async def _check_letters_are_copied(
-    source: BackupAdmin, queue: QueueSummary, progress: Progress, names: Names, replaced: Names
-) -> None:
-    """Raise if a queue has letters in a topic without a copy. Their jobs would count as finished here."""
-    letters = {_letter_topic(queue, partition.topic) for partition in progress}
-    for topic in sorted(letters & replaced.keys()):
-        text = f"its dead-letter topic {topic} was created again at the source: delete its copy {replaced[topic]} here"
-        raise PenstockError(Reason.INVALID_CONFIG, text)
-    lacking = letters - names.keys()
+async def _check_letters_are_copied(source: BackupAdmin, queue: QueueSummary, progress: Progress, names: Names) -> None:
+    """Raise if a queue has letters in a default topic without a copy. Their jobs would count as finished here."""
+    lacking = {_letter_topic(queue, partition.topic) for partition in progress} - names.keys()
     if lacking and not queue.settings.dead_letter_topic and queue.counts and queue.counts.dead:
         for topic in sorted(lacking.intersection((await source.describe_queue(queue.name)).dead_letter_topics)):
             text = f"its dead letters are in topic {topic}, which is excluded, or hidden from the mirror's user"
@@ -477,10 +459,6 @@ class QueueFollower:
             self._temporary_errors.append(f"queues wait for the outputs of their jobs: {missing_outputs}")
         self._held = held if missing_outputs else None
         copies = _topic_copies(names, await self._target.topics() if newest else {}, held.barrier)
-        letters = {
-            _letter_topic(there.summaries[name], at.topic) for name, progress in newest.items() for at in progress
-        }
-        replaced = await _replaced_topics(source, copies, letters) if topics and newest != copied else {}
 
         async def follow_queue(name: str) -> None:
             if missing_outputs:  # no further job is finished here, but one that the source has reopened is reopened
@@ -497,9 +475,7 @@ class QueueFollower:
             )
             with self._noting(f"queue {name!r} is left out"):
                 if topics and not missing_outputs and queue.there:
-                    await _check_letters_are_copied(
-                        source.admin, queue.there, queue.source_progress, copies.names, replaced
-                    )
+                    await _check_letters_are_copied(source.admin, queue.there, queue.source_progress, copies.names)
                 await self._follow_queue(source, queue, copies)
 
         await for_each(sorted(copied | newest), follow_queue, GROUPS_AT_ONCE)

@@ -23,6 +23,7 @@ from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.ends import source_logs
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
 from penstock.client.mirror.group_follower import GroupOffsetFollower
+from penstock.client.mirror.letter_topics import is_outdated
 from penstock.client.mirror.partition import NEVER_MS, MirrorCoverage, PartitionStop
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.queues import QueueFollower
@@ -330,6 +331,8 @@ class MirrorRunner:
         plans, lacks_acls = await self._after_their_acls(plans)
         self._problems = {plan.name: plan.source.problem for plan in plans if plan.source is not None}
         own = [plan for plan in plans if self._is_own(plan)]
+        if await self._delete_outdated(own, cluster, present):
+            return await self._follow_topics(copier)
         self._let_go(copier, own, present)
         self._tell_of_others(plans)
         if not own and any(plan.action is TopicAction.CONTINUE for plan in plans):
@@ -353,6 +356,17 @@ class MirrorRunner:
         self._switch_check.note_topics(mirrored)
         await self._watch_promoted(cluster, plans)
         return not (is_retry_due or lacks_acls) and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+
+    async def _delete_outdated(
+        self, own: Sequence[TopicPlan], cluster: SourceCluster, present: dict[str, TargetTopic]
+    ) -> bool:
+        """Make way for a new copy of a default dead-letter topic. Return whether one was deleted."""
+        for copy in (plan.present for plan in own if plan.action is TopicAction.CONTINUE):
+            if copy is not None and is_outdated(copy, cluster, present):
+                with contextlib.suppress(PenstockError):  # the copy then stops, and says what to do
+                    await self._target.delete_topic(copy.name)
+                    return True
+        return False
 
     async def _follow_each(
         self, copier: RecordCopier, own: Sequence[TopicPlan], cluster_id: str, machines: int

@@ -105,7 +105,9 @@ def test_retry_purge_and_delete(keeper, site):
     expect(tile(keeper, "Purged")).to_have_text("6")
     expect(tile(keeper, "Waiting")).to_have_text("3")
     keeper.get_by_role("button", name="Retry").click()
-    expect(keeper.get_by_role("status")).to_contain_text("There is no job to retry. Skipped: 1 job")
+    expect(keeper.get_by_role("dialog")).to_contain_text("1 job can be given to workers again")  # the purge has left it
+    confirm(keeper, "Retry")
+    expect(tile(keeper, "Waiting")).to_have_text("4")
     keeper.get_by_role("button", name="Delete").click()
     keeper.get_by_label("Type bills to delete it").fill("bills")
     for worker in ("ann", MARKUP):  # each counts for 10 s after its last call

@@ -109,6 +109,7 @@ def _note(queue: QueueSummary) -> str | None:
         (queue.dead_letter_error, "dead letters stuck"),
         (queue.warnings, "warning"),
         (dead, counted(dead, "dead letter")),
+        (queue.is_counting_dead, "counting dead letters"),
     )
     return ", ".join(text for problem, text in problems if problem) or None
 
@@ -216,10 +217,11 @@ def head_lines(queue: QueueSummary) -> list[str]:
 def letter_lines(queue: QueueDescription) -> list[str]:
     """Say how many dead letters wait for an operator, and where they are."""
     summary, topics = queue.summary, queue.dead_letter_topics
+    counting = ["  its dead letters are being counted"] if summary.is_counting_dead else []
     if summary.counts is None or not summary.counts.dead:
-        return []
+        return counting
     where = f" in {', '.join(map(printable, topics))}" if topics else ""
-    lines = [f"  {counted(summary.counts.dead, 'dead letter')}{where}"]
+    lines = [f"  {counted(summary.counts.dead, 'dead letter')}{where}", *counting]
     if topics:
         read = command_line("penstock consume", topics[0], options="--from-beginning --exit-at-end --format json")
         lines.append(f"    to see why: {read}")
@@ -298,6 +300,7 @@ def summary_document(queue: QueueSummary) -> dict[str, Any]:
         "full": queue.full,
         "warnings": list(queue.warnings),
         **_count_fields(queue.counts),
+        **({"is_counting_dead": True} if queue.is_counting_dead else {}),
         "settings": settings_fields(queue.settings),
     }
     return _with_errors(

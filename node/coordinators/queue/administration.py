@@ -342,7 +342,7 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
         await _letter_ends(at, info, {job.topic for job in request.jobs}, timeout_s) if closed else {}
     ).items():
         position = _queue(at, info.name).retried.get(dlq, 0)
-        while position < end:
+        while (position := _queue(at, info.name).letter_counts.first_possible(dlq, position, closed)) < end:
             if loop_s() >= deadline_s:
                 raise PenstockError(Reason.QUEUE_LIMIT, "the dead letters could not all be searched in time")
             batch, position = await read_letters(at.dependencies.reader, dlq, position, end)

@@ -90,6 +90,8 @@ class LetterCounter:
                     found = (partition for _, _, partition in unretired(queue, {dlq: letters}) if partition is not None)
                     scan.counts.update((partition.topic_id, partition.index) for partition in found)
                     scan.next_offset = next_offset
+                    records = ((letter.partition, letter.offset) for letter in letters)
+                    queue.letter_counts.on_read(dlq, offset, next_offset, records)
                 await asyncio.sleep(pause_s)
 
 

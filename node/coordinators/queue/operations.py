@@ -122,6 +122,8 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
             _show(partition, partition.cursor if first is None else first, message)
             _fill(message.counts, counts, age_ms)
     _fill(summary.counts, sums, max(ages, default=None))
+    is_uncounted = sums["given_up"] > 0 and not queue.letter_counts.has_result
+    summary.is_counting_dead = is_uncounted or queue.letter_counts.is_behind
     workers = _workers(queue, now_ms)
     summary.workers, response.knows_workers = len(workers), now_ms >= queue.knows_workers_ms
     response.workers.extend(workers if with_details else ())

@@ -838,6 +838,7 @@ class QueueSummary(_message.Message):
     WRITE_ERROR_FIELD_NUMBER: _builtins.int
     QUEUE_ID_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    IS_COUNTING_DEAD_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     workers: _builtins.int
     coordinator: _builtins.int
@@ -846,6 +847,8 @@ class QueueSummary(_message.Message):
     """no further jobs are begun, because too many are open"""
     queue_id: _builtins.int
     """see TakeRequest"""
+    is_counting_dead: _builtins.bool
+    """the coordinator is still reading the dead letters, so counts.dead may be far off"""
     @_builtins.property
     def settings(self) -> Global___QueueSettings: ...
     @_builtins.property
@@ -883,10 +886,11 @@ class QueueSummary(_message.Message):
         write_error: _status_pb2.Status | None = ...,
         queue_id: _builtins.int = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        is_counting_dead: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "settings", b"settings", "write_error", b"write_error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "full", b"full", "queue", b"queue", "queue_id", b"queue_id", "settings", b"settings", "topics", b"topics", "warnings", b"warnings", "workers", b"workers", "write_error", b"write_error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "full", b"full", "is_counting_dead", b"is_counting_dead", "queue", b"queue", "queue_id", b"queue_id", "settings", b"settings", "topics", b"topics", "warnings", b"warnings", "workers", b"workers", "write_error", b"write_error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__coordinator: _TypeAlias = _typing.Literal["coordinator"]  # noqa: Y015
     _WhichOneofArgType__coordinator: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator"]  # noqa: Y015

@@ -318,8 +318,8 @@ async def with_a_copied_letter(sites, queues):
     return letters
 
 
-@pytest.mark.parametrize("is_mirrored", [True, False], ids=["by the mirror", "by the promotion"])
-async def test_letters_that_were_retried_and_deleted_during_an_outage_are_skipped(sites, queues, is_mirrored):
+@pytest.mark.parametrize("is_mirrored", [True, False])
+async def test_letters_that_went_during_an_outage_are_skipped(sites, queues, is_mirrored):
     there, here = queues
     letters = await with_a_copied_letter(sites, queues)
     await give_up_another(sites, there, 2)
@@ -335,16 +335,14 @@ async def test_letters_that_were_retried_and_deleted_during_an_outage_are_skippe
     assert await offsets(here, 1) == [2]
 
 
-async def test_a_queue_whose_letter_topic_was_created_again_waits_for_a_new_copy(sites, queues):
+async def test_a_letter_topic_that_was_created_again_is_copied_anew(sites, queues):
     there, here = queues
     letters = await with_a_copied_letter(sites, queues)
     await sites.admin.delete_topic(letters)
     await give_up_another(sites, there, 1)
     async with sites.mirror():
-        await sites.leaves_out("was created again at the source")
-        await has_progress(here, 1)
-        await sites.target.delete_topic(letters)
         await has_progress(here, 2)
+        await sites.trim(2)
     await sites.force(validate_only=False)
     assert (await sites.target.retry_jobs(sites.name)).retried == 1
     assert await offsets(here, 1) == [1]
