@@ -189,7 +189,8 @@ class Admin(BlockingClient):
         text of any other position, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call
         can be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
         single partitions. An error that is raised came before any deletion. With `topic_id`, a topic that has another
-        id by now raises UnknownTopicError.
+        id by now raises UnknownTopicError. In a dead-letter topic, the log start stays below a letter that a retried
+        job needs, and the queue drops the later letters.
         """
         return self._run(self._inner.trim_topic(topic, before, partitions=partitions, topic_id=topic_id))
 
@@ -584,9 +585,9 @@ class Admin(BlockingClient):
         """Drop the jobs that wait now, in all topics that the user may describe, or in `topics`.
 
         The records stay, unless their topic has `finished_retention_ms`: for that, they count as finished.
-        Leased jobs may still be settled, but do not come again. With `below`, as in the result of a call with
-        `validate_only`, only jobs below these offsets go. A lost answer is asked for again with the same offsets:
-        newer jobs are spared, but the count may be too low.
+        Leased jobs may still be settled, but do not come again. Dead letters stay. With `below`, as in the result of a
+        call with `validate_only`, only jobs below these offsets go. A lost answer is asked for again with the same
+        offsets: newer jobs are spared, but the count may be too low.
         """
         return self._run(self._inner.purge_queue(name, topics=topics, below=below, validate_only=validate_only))
 
