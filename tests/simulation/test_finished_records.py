@@ -375,7 +375,7 @@ MUTANTS = {
     ),
     "uncommitted answers": (
         a_settlement_is_lost_with_its_coordinator,
-        (holds, "find_holds", "if request.committed", "if False"),
+        (holds, "_ask", "if request.committed", "if False"),
     ),
     "old settings": (settings_decide_too, (FinishedRecordTrimmer, "_ask", "== topic.config_epoch", ">= 0")),
     "epochs are not compared": (

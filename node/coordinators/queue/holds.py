@@ -6,7 +6,9 @@ Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import contextlib
+from collections.abc import Callable
 from functools import partial
+from typing import TypeVar
 
 from penstock.internal.v1.queues_pb2 import QueueHolds, RecordHold
 from penstock.node.coordinators.queue.administration import queue_info
@@ -19,20 +21,25 @@ from penstock.node.coordinators.queue.queue import Queue
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.command import LETTER_LEVEL
 
+_Answer = TypeVar("_Answer")
+
 
 async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> QueueHolds:
     """Return the queue's holds."""
-    info, read = queue_info(at, request.queue), partial(_holds, request)
     if request.HasField("deletion"):
-        give_way = partial(_before_deletion, request)
-        return await at.operate(info, give_way) if request.committed else give_way(at.core.view(info))
+        return await _ask(at, request, partial(_before_deletion, request))
     if not request.topic_ids:
-        return QueueHolds(queue=request.queue, jobs_in_letters=_jobs_in_letters(at.core.view(info)))
-    found, needed = await at.operate(info, read) if request.committed else read(at.core.view(info))
+        return QueueHolds(queue=request.queue, jobs_in_letters=await _ask(at, request, _jobs_in_letters))
+    found, needed = await _ask(at, request, partial(_holds, request))
     if found.holds and not await _may_go(at, needed):
         for hold in found.holds:
             hold.offset, hold.cause = 0, "has dead letters, whose records a node before 0.22 would need for a retry"
     return found
+
+
+async def _ask(at: QueueCoordinator, request: QueueHolds, question: Callable[[Queue], _Answer]) -> _Answer:
+    info = queue_info(at, request.queue)
+    return await at.operate(info, question) if request.committed else question(at.core.view(info))
 
 
 def _holds(request: QueueHolds, queue: Queue) -> tuple[QueueHolds, dict[TopicPartition, int]]:
