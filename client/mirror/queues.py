@@ -4,7 +4,7 @@ A queue hands the records of its topics to workers, as jobs. Its progress in a p
 
 - the cursor: all records from this offset on are still to do;
 - the open jobs: those below the cursor that are not finished;
-- the floor: no dead letter below this offset can be retried;
+- the floor: the offset of the last purge;
 - the notes on the dead letters that were retried or dropped (see `letters`).
 
 A job must not count as finished at the target before its outputs, the records that its worker wrote, are copied. If the

@@ -91,11 +91,13 @@ class LetterCounter:
                     found = (partition for _, _, partition in unretired(queue, {dlq: letters}) if partition is not None)
                     scan.counts.update((partition.topic_id, partition.index) for partition in found)
                     scan.next_offset = next_offset
+                    records = ((letter.partition, letter.offset) for letter in letters)
+                    queue.letter_counts.on_read(dlq, offset, next_offset, records)
                 await asyncio.sleep(pause_s)
 
 
 def _basis(queue: Queue, dlq: TopicPartition) -> tuple[object, ...]:
     """Return what decides which letters count."""
     notes = frozenset(row for row in queue.retried.items() if row[0] != dlq == (row[0][0][:16], row[0][1]))
-    floors = tuple((one.topic_id, one.index, one.floor) for one in queue.all_partitions())
-    return notes, floors, tuple(queue.topics.values())
+    partitions = tuple((one.topic_id, one.index) for one in queue.all_partitions())
+    return notes, partitions, tuple(queue.topics.values())

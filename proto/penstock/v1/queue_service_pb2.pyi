@@ -840,6 +840,7 @@ class QueueSummary(_message.Message):
     WRITE_ERROR_FIELD_NUMBER: _builtins.int
     QUEUE_ID_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    IS_COUNTING_DEAD_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     workers: _builtins.int
     coordinator: _builtins.int
@@ -848,6 +849,8 @@ class QueueSummary(_message.Message):
     """no further jobs are begun, because too many are open"""
     queue_id: _builtins.int
     """see TakeRequest"""
+    is_counting_dead: _builtins.bool
+    """the coordinator is still reading the dead letters, so counts.dead may be far off"""
     @_builtins.property
     def settings(self) -> Global___QueueSettings: ...
     @_builtins.property
@@ -885,10 +888,11 @@ class QueueSummary(_message.Message):
         write_error: _status_pb2.Status | None = ...,
         queue_id: _builtins.int = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        is_counting_dead: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "settings", b"settings", "write_error", b"write_error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "full", b"full", "queue", b"queue", "queue_id", b"queue_id", "settings", b"settings", "topics", b"topics", "warnings", b"warnings", "workers", b"workers", "write_error", b"write_error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "full", b"full", "is_counting_dead", b"is_counting_dead", "queue", b"queue", "queue_id", b"queue_id", "settings", b"settings", "topics", b"topics", "warnings", b"warnings", "workers", b"workers", "write_error", b"write_error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__coordinator: _TypeAlias = _typing.Literal["coordinator"]  # noqa: Y015
     _WhichOneofArgType__coordinator: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator"]  # noqa: Y015
@@ -1391,7 +1395,7 @@ class RetryJobsResponse(_message.Message):
     MORE_FIELD_NUMBER: _builtins.int
     retried: _builtins.int
     skipped: _builtins.int
-    """retried, dropped or reset already, or purged"""
+    """retried, dropped or reset already"""
     more: _builtins.bool
     """letters are left: because of max_jobs, the deadline, or the queue's max_open"""
     def __init__(
@@ -1673,7 +1677,7 @@ class QueuePartitionState(_message.Message):
     cursor: _builtins.int
     """from here on, all records are jobs; below, only `jobs`. -1: the log start"""
     floor: _builtins.int
-    """nothing below can be retried"""
+    """of the last purge: below it, only jobs with a letter are delivered"""
     topic_id: _builtins.bytes
     """as it was read; a restore ignores it"""
     @_builtins.property
