@@ -2,15 +2,14 @@
 
 import asyncio
 import base64
-import http.client
-import io
-import json
 import re
-import ssl
 from typing import Any
-from urllib.parse import quote, quote_plus, urlencode, urlsplit
+from urllib.parse import quote_plus
+
+import httpx
 
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.client.mirror.http_requests import HttpAnswer, ask, distrust_of, new_client
 from penstock.client.mirror.kafka.messages import shown
 from penstock.client.mirror.kafka.settings import ClientCredentials
 
@@ -46,58 +45,31 @@ class TokenSource:
         """Get a new token next time."""
         self._token = ""
 
-    async def _ask(self) -> tuple[int, bytes]:
-        """Request a token. This uses the event loop, because the thread of a blocking request could not be ended."""
-        url, tls = urlsplit(self._credentials.url), self._credentials.tls
+    async def _ask(self) -> HttpAnswer:
         try:
-            async with asyncio.timeout(TIMEOUT_S):
-                reader, writer = await asyncio.open_connection(url.hostname, url.port or (443 if tls else 80), ssl=tls)
-                try:
-                    writer.write(_request(self._credentials))
-                    data = b""
-                    while len(data) <= MAX_ANSWER_BYTES and (more := await reader.read(MAX_ANSWER_BYTES)):
-                        data += more
-                finally:
-                    writer.transport.abort()
-            response = http.client.HTTPResponse(_Received(data))  # type: ignore[arg-type]  # it only calls makefile
-            response.begin()
-            return response.status, response.read(MAX_ANSWER_BYTES)
-        except ssl.SSLCertVerificationError as error:
-            raise MirrorError(f"the certificate of {_PROVIDER} is not trusted: {error.verify_message}") from error
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            cause = getattr(error, "strerror", None) or type(error).__name__
+            async with asyncio.timeout(TIMEOUT_S), new_client(self._credentials.tls) as client:
+                return await ask(client, _request(client, self._credentials), MAX_ANSWER_BYTES)
+        except (OSError, ValueError, httpx.HTTPError, httpx.InvalidURL) as error:
+            if distrust := distrust_of(error):
+                raise MirrorError(f"the certificate of {_PROVIDER} is not trusted: {distrust}") from error
+            # The text of another error may repeat what the provider has sent, and so the secret.
+            cause = error if isinstance(error, httpx.ConnectError) else type(error).__name__
             raise SourceUnavailableError(f"{_PROVIDER} gave no answer: {cause}") from error
 
 
-class _Received(io.BytesIO):
-    def makefile(self, _mode: str) -> io.BytesIO:
-        return self
-
-
-def _request(credentials: ClientCredentials) -> bytes:
-    url = urlsplit(credentials.url)
+def _request(client: httpx.AsyncClient, credentials: ClientCredentials) -> httpx.Request:
     parts = (credentials.client_id, credentials.secret)
     basic = base64.b64encode(":".join(map(quote_plus, parts) if credentials.is_url_encoded else parts).encode())
-    body = urlencode({"grant_type": "client_credentials"} | ({"scope": credentials.scope} if credentials.scope else {}))
-    target = quote((url.path or "/") + (f"?{url.query}" if url.query else ""), safe="/?&=%:@+,;")
-    lines = (
-        f"POST {target} HTTP/1.1",
-        f"Host: {url.netloc.rpartition('@')[2]}",
-        f"Authorization: Basic {basic.decode()}",
-        "Accept: application/json",
-        "Content-Type: application/x-www-form-urlencoded",
-        f"Content-Length: {len(body)}",
-        "Connection: close",
+    return client.build_request(
+        "POST",
+        httpx.URL(credentials.url).copy_with(userinfo=b""),
+        headers={"Authorization": f"Basic {basic.decode()}", "Accept": "application/json"},
+        data={"grant_type": "client_credentials"} | ({"scope": credentials.scope} if credentials.scope else {}),
     )
-    return "\r\n".join((*lines, "", body)).encode()
 
 
-def _token_of(status: int, body: bytes) -> tuple[str, float]:
+def _token_of(status: int, parsed: object) -> tuple[str, float]:
     """Return the token and its lifetime in seconds."""
-    try:
-        parsed = json.loads(body)
-    except (ValueError, RecursionError):
-        parsed = None
     answer: dict[str, Any] = parsed if isinstance(parsed, dict) else {}
     if status >= 500 or status in {408, 429}:
         raise SourceUnavailableError(f"{_PROVIDER} answered with status {status}")

@@ -3,26 +3,15 @@
 No error message shows a value, because it may be a password.
 """
 
-import codecs
 import re
 from collections.abc import Iterator
 from typing import NamedTuple
-
-from penstock.protocol.text_files import EncodingError, decode
 
 _BLANK = " \t\f"
 _LINE_END = re.compile(r"\r\n|[\r\n]")
 _ENTRY = re.compile(r"((?:[^\\=: \t\f]|\\.)*+)[ \t\f]*[=:]?[ \t\f]*(.*)", re.DOTALL)
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _ESCAPED = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
-
-
-def properties_text(data: bytes, name: str) -> str:
-    """Return the text of a file: in Unicode if it is, else in Latin-1 as Java reads it. Raises FileError."""
-    try:
-        return decode(data, name)
-    except EncodingError:
-        return data.removeprefix(codecs.BOM_UTF8).decode("latin-1")
 
 
 def parse_properties(text: str) -> dict[str, str]:

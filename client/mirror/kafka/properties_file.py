@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Self
 
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka.properties import parse_properties, properties_text
-from penstock.protocol.text_files import FileError, read_bytes
+from penstock.client.mirror.kafka.properties import parse_properties
+from penstock.protocol.text_files import EncodingError, FileError, read_text
 
 MAX_PROPERTIES_BYTES = 1 << 20
 
@@ -26,7 +26,9 @@ class PropertiesFile:
     def read(cls, path: Path) -> Self:
         """Read the file. Raises MirrorError."""
         try:
-            return cls(path, parse_properties(properties_text(read_bytes(path, MAX_PROPERTIES_BYTES), str(path))))
+            return cls(path, parse_properties(read_text(path, MAX_PROPERTIES_BYTES)))
+        except EncodingError:  # its message may show a byte of a password
+            raise MirrorError(f"{path} is not UTF-8, as if it were Latin-1: save it as UTF-8") from None
         except FileError as error:
             raise MirrorError(str(error)) from error
         except ValueError as error:

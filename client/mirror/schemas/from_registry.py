@@ -82,7 +82,7 @@ class RegistrySchemaCopier:
     async def close(self) -> None:
         """Cancel a full read that is under way, and close the connections."""
         await self._stop_reading()
-        self._http.close()
+        await self._http.close()
 
     async def _read(self) -> RegistryContents:
         contents = self._contents

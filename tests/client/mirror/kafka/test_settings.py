@@ -88,7 +88,7 @@ def test_jaas():
     assert parse_jaas(text) == (MODULE, {"username": "alice", "password": 'a "b" \\ ;=//A', "x": "y"})
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "latin-1", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_file_as_users_write_it(read, encoding):
     text = f"""security.protocol = sasl_plaintext \n\n# für Kafka\nsasl.mechanism: SCRAM-SHA-512
 sasl.jaas.config={MODULE} required \\\n  username="zoë" \\\n  password="pä ß";
@@ -97,6 +97,11 @@ bootstrap.servers=SASL_PLAINTEXT://a:1, [::1]:2,a:1\nclient.id=mover\nsession.ti
     assert (settings.bootstrap, settings.client_id) == ((Address("a", 1), Address("::1", 2)), "mover")
     assert (settings.sasl, settings.tls) == (Password("SCRAM-SHA-512", "zoë", "pä ß"), None)
     assert "pä ß" not in repr(settings)
+
+
+def test_latin_1_is_refused_without_a_byte_of_the_password(read):
+    with pytest.raises(MirrorError, match=r"properties is not UTF-8, as if it were Latin-1: save it as UTF-8$"):
+        read("sasl.password=pä".encode("latin-1"))
 
 
 def test_with_tls_the_name_of_a_listener_is_ignored(read):
