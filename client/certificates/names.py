@@ -3,13 +3,14 @@
 Invariant: each name that is accepted here is valid in a certificate and in a file name, and no two share a file.
 """
 
-import json
 import re
 import shlex
 from collections.abc import Mapping
 from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
+
+import tomli_w
 
 from penstock.client.certificates.errors import CertificateError
 
@@ -95,16 +96,17 @@ def node_files(node_id: int) -> tuple[str, ...]:
 
 def node_settings(folder: Path, node_id: int) -> str:
     """Return the sections [security.tls] and [security.peer_tls] of a node, in TOML."""
-    lines = [
-        "[security.tls]",
-        *_pair(folder, node_file(node_id)),
-        "# With client_ca, each gRPC client needs a certificate. Leave it out if some have only a token or a password.",
-        f"client_ca = {_quoted(folder / f'{CLIENT_AUTHORITY}.pem')}",
-        "[security.peer_tls]",
-        *_pair(folder, peer_file(node_id)),
-        f"ca = {_quoted(folder / f'{NODE_AUTHORITY}.pem')}",
+    peer_tls = {**_pair(folder, peer_file(node_id)), "ca": str(folder / f"{NODE_AUTHORITY}.pem")}
+    comment = (
+        "# With client_ca, each gRPC client needs a certificate. Leave it out if some have only a token or a password."
+    )
+    parts = [
+        tomli_w.dumps({"security": {"tls": _pair(folder, node_file(node_id))}}),
+        f"{comment}\n",
+        tomli_w.dumps({"client_ca": str(folder / f"{CLIENT_AUTHORITY}.pem")}),
+        tomli_w.dumps({"security": {"peer_tls": peer_tls}}),
     ]
-    return "\n".join(lines) + "\n"
+    return "".join(parts)
 
 
 def user_environment(folder: Path, user: str) -> dict[str, str]:
@@ -121,12 +123,8 @@ def exports(environment: Mapping[str, str]) -> list[str]:
     return [f"export {name}={shlex.quote(value)}" for name, value in environment.items()]
 
 
-def _pair(folder: Path, name: str) -> tuple[str, str]:
-    return f"certificate = {_quoted(folder / f'{name}.pem')}", f"key = {_quoted(folder / f'{name}-key.pem')}"
-
-
-def _quoted(path: Path) -> str:
-    return json.dumps(str(path), ensure_ascii=False)  # JSON's strings are TOML basic strings
+def _pair(folder: Path, name: str) -> dict[str, str]:
+    return {"certificate": str(folder / f"{name}.pem"), "key": str(folder / f"{name}-key.pem")}
 
 
 # Former names, which programs may still import.

@@ -7,6 +7,8 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
 
+import tomli_w
+
 from penstock.client.local.ports import Port
 from penstock.protocol.address import address_text
 
@@ -177,38 +179,27 @@ def make_plan(ports: Sequence[Port], **settings: Any) -> ClusterPlan:
 
 def node_config(plan: ClusterPlan, node: NodePlan, data_dir: Path) -> str:
     """Return the text of a node's configuration file (docs/operations/configuration.md)."""
-    access = {**(_ACCESS if plan.secure else {}), **plan.security}
-    lines = [
-        f"node_id = {node.node_id}",
-        f"data_dir = {_quoted(str(data_dir.absolute()))}",
-        f"rack = {_quoted(node.rack)}",
-        f"durability = {_quoted(plan.durability)}",
-        f"log_level = {_quoted(plan.log_level)}",
-        "[listen]",
-        f"client = {_quoted(node.client)}",
-        f"peer = {_quoted(node.peer)}",
-        *((f"kafka = {_quoted(node.bootstrap)}",) if node.kafka_port else ()),
-        *((f"schemas = {_quoted(address_text(node.host, node.schemas_port))}",) if node.schemas_port else ()),
-        *((f"metrics = {_quoted(address_text(node.host, node.metrics_port))}",) if node.metrics_port else ()),
-        *((f"console = {_quoted(address_text(node.host, node.console_port))}",) if node.console_port else ()),
-        *(("[advertise]",) if node.client_advertise or node.kafka_advertise else ()),
-        *((f"client = {_quoted(node.client_advertise)}",) if node.client_advertise else ()),
-        *((f"kafka = {_quoted(node.kafka_advertise)}",) if node.kafka_advertise else ()),
-        *(("[kafka]",) if plan.auto_create_topics or plan.read_from_followers else ()),
-        *(("auto_create_topics = true",) if plan.auto_create_topics else ()),
-        *(("read_from_followers = true",) if plan.read_from_followers else ()),
-        *(("[tier]", f"location = {_quoted(plan.tier_location)}") if plan.tier_location else ()),
-        "[voters]",
-        *(f"{voter.node_id} = {_quoted(voter.peer)}" for voter in plan.voters),
-        "[peer_override]",
-        *(f"{node_id} = {_quoted(address)}" for node_id, address in node.peer_override.items()),
-        "[security]",
-        *(f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in access.items()),
-        "[limits]",
-        *(f"{name} = {value}" for name, value in plan.limits.items()),
-    ]
-    return "\n".join(lines) + "\n"
-
-
-def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)  # JSON's strings are TOML basic strings
+    ports = {"schemas": node.schemas_port, "metrics": node.metrics_port, "console": node.console_port}
+    listen = {"client": node.client, "peer": node.peer, "kafka": node.bootstrap if node.kafka_port else ""}
+    listen |= {name: address_text(node.host, port) for name, port in ports.items() if port}
+    sections: dict[str, dict[str, Any]] = {
+        "listen": listen,
+        "advertise": {"client": node.client_advertise, "kafka": node.kafka_advertise},
+        "kafka": {"auto_create_topics": plan.auto_create_topics, "read_from_followers": plan.read_from_followers},
+        "tier": {"location": plan.tier_location},
+    }
+    chosen = {name: {key: value for key, value in section.items() if value} for name, section in sections.items()}
+    return tomli_w.dumps(
+        {
+            "node_id": node.node_id,
+            "data_dir": str(data_dir.absolute()),
+            "rack": node.rack,
+            "durability": plan.durability,
+            "log_level": plan.log_level,
+            **{name: section for name, section in chosen.items() if section},
+            "voters": {str(voter.node_id): voter.peer for voter in plan.voters},
+            "peer_override": {str(node_id): address for node_id, address in node.peer_override.items()},
+            "security": {**(_ACCESS if plan.secure else {}), **plan.security},
+            "limits": plan.limits,
+        }
+    )

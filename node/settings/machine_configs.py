@@ -4,15 +4,15 @@ A large machine can run several nodes. Their files are written next to the origi
 meaning. None is written unless all are valid. Data directories are never touched.
 """
 
-import json
 import os
-import re
 import shutil
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import tomli_w
 
 from penstock.node.settings.config import ConfigError, Endpoint, NodeConfig, NodeLimits, from_table, read_table
 from penstock.protocol.address import address_text
@@ -62,7 +62,7 @@ def derive(path: Path, layout: MachineLayout) -> list[NodeConfigFile]:
     files = [
         NodeConfigFile(
             path.with_name(f"node-{node_table['node_id']}.toml"),
-            "".join(_toml(node_table)),
+            tomli_w.dumps(node_table),
             from_table(path, node_table),
         )
         for node_table in tables
@@ -178,14 +178,3 @@ def _check_voters(path: Path, first_config: NodeConfig, node_ids: Sequence[int])
             raise ConfigError(
                 f"{path}: voters: {colocated_voters} would share a machine: name one node of each machine at most"
             )
-
-
-def _toml(table: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
-    """Yield the lines. The values of settings are spelled alike in JSON and TOML."""
-    for key, value in sorted(table.items(), key=lambda item: isinstance(item[1], dict)):
-        name = key if re.fullmatch(r"\w+", key, re.ASCII) else json.dumps(key, ensure_ascii=False)
-        if isinstance(value, dict):
-            yield f"\n[{prefix}{name}]\n"
-            yield from _toml(value, f"{prefix}{name}.")
-        else:
-            yield f"{name} = {json.dumps(value, ensure_ascii=False)}\n"
