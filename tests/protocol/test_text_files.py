@@ -22,8 +22,6 @@ SAVED: dict[str, Callable[[str], bytes]] = {
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "powershell": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "utf-16-be": lambda text: f"\ufeff{text}".encode("utf-16-be"),
-    "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
-    "utf-32": lambda text: text.encode("utf-32"),
 }
 """Ways to save a text that leave no doubt about it."""
 each_way = pytest.mark.parametrize("save", SAVED.values(), ids=list(SAVED))
@@ -42,8 +40,7 @@ def test_text_is_the_same_however_it_was_saved(tmp_path: Path, save: Callable[[s
     assert read_toml(file) == {"name": "zoë"}
 
 
-def test_windows_1252_passes_only_where_it_means_nothing(tmp_path: Path) -> None:
-    assert read_toml(saved(tmp_path, '# für €\nname = "zoe"\n'.encode("cp1252"))) == {"name": "zoe"}
+def test_windows_1252_is_refused_with_its_line(tmp_path: Path) -> None:
     with pytest.raises(FileError, match="saved has a byte 0xeb in line 2, as in Latin-1: save it as UTF-8"):
         read_toml(saved(tmp_path, '#\r\nname = "zoë"\r\n'.encode("cp1252")))
 
@@ -51,14 +48,15 @@ def test_windows_1252_passes_only_where_it_means_nothing(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("data", "told"),
     [
-        (gzip.compress(b"a = 1", mtime=0), "is compressed with gzip"),
-        (b"PK\x03\x04\x14\0", "is a spreadsheet's own file"),
-        (b"a\0\0\x01", "is no text"),
-        ("abc".encode("utf-16")[:-1], "begins as UTF-16-LE, but does not go on so"),
+        (gzip.compress(b"a = 1", mtime=0), "is no text .* zero bytes"),
+        (b"PK\x03\x04\x14\0", "is no text .* zero bytes"),
+        ("abc".encode("utf-16-le"), "is no text in UTF-8 or marked UTF-16"),
+        ("abc".encode("utf-32"), "is no text in UTF-8 or marked UTF-16"),
+        ("abc".encode("utf-16")[:-1], "is no text in UTF-8 or marked UTF-16"),
         (b"a" * 101, "has more than 100 bytes"),
     ],
 )
-def test_what_is_no_text_is_refused_by_name(tmp_path: Path, data: bytes, told: str) -> None:
+def test_what_is_no_text_is_refused_with_the_cause(tmp_path: Path, data: bytes, told: str) -> None:
     with pytest.raises(FileError, match=f"saved {told}"):
         read_text(saved(tmp_path, data), 100)
 
@@ -105,5 +103,3 @@ def test_pem_that_was_joined_from_several_encodings_or_ends_as_a_string_of_c(tmp
     wide = first.decode().encode("utf-16")
     for data in (wide + second, first + second.decode().encode("utf-16"), first + second + b"\0"):
         assert read_pem(saved(tmp_path, data)) == first + second
-    with pytest.raises(FileError, match="is compressed with gzip"):
-        read_pem(saved(tmp_path, gzip.compress(first, 0)))

@@ -37,9 +37,9 @@ from penstock.client.cli.records.input.entries import (
     InputRecord,
     batches,
 )
-from penstock.client.cli.records.input.source import CHUNK_BYTES as CHUNK_BYTES
+from penstock.client.cli.records.input.files import STDIN, size_of
 from penstock.client.cli.records.input.source import CHUNKS_AHEAD as CHUNKS_AHEAD
-from penstock.client.cli.records.input.source import STDIN, InputFormat, InputSource, ahead, size_of
+from penstock.client.cli.records.input.source import InputFormat, InputSource, ahead
 from penstock.client.cli.records.input.text import BINARY, check_encoding
 from penstock.client.cli.records.lines import ESCAPES, LineParser, PropertyError
 from penstock.client.cli.settings import Settings, command

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Annotated, Any, TypeAlias
 
 import typer
+import webencodings
 
 from penstock import __version__
 from penstock._build import commit
@@ -30,7 +31,6 @@ from penstock.client.local.plan import HOST
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.security.settings import CredentialSettings, settings_from
 from penstock.protocol.address import host_of, without_protocol
-from penstock.protocol.text_files import encoding_of
 
 # ---- Gathers the parts of a debug bundle: what the cluster says of itself, and files of nodes. Never reads records.
 #
@@ -97,11 +97,14 @@ def from_files(files: Mapping[str, Path], errors: dict[str, str]) -> Parts:
     for name, path in files.items():
         try:
             with path.open("rb") as file:
-                codec = encoding_of(file.read(8)) or "utf-8"  # in a wrong encoding, secrets would not be found
-                start = max(0, path.stat().st_size - MAX_FILE_BYTES)
-                file.seek(start if codec == "utf-8" else start - start % 4)  # at a code unit of UTF-16 or UTF-32
-                text = file.read().decode(codec, "replace").removeprefix("\ufeff")
-                parts[name] = without_secrets(text.split("\n", 1)[-1] if start else text)  # a cut line may lack a name
+                decoder = webencodings.IncrementalDecoder("utf-8")
+                head = decoder.decode(file.read(4))  # with the mark, if there is one
+                start = max(4, path.stat().st_size - MAX_FILE_BYTES) // 2 * 2  # at a code unit of UTF-16
+                file.seek(start)
+                text = head + decoder.decode(file.read(), final=True)
+                # Without its zero bytes, the secrets in UTF-16 that has no mark are found too.
+                text = text.replace("\0", "")
+                parts[name] = without_secrets(text.split("\n", 1)[-1] if start > 4 else text)  # a cut line lacks a name
         except OSError as error:
             errors[name] = f"{path}: {error.strerror}"
     return parts

@@ -1,16 +1,13 @@
 """Reads files and standard input as the options of `penstock produce` say, and picks the parser for their format.
 
-It does the I/O for the other modules of this package. An "entry" is a record to publish, with its line number. A None
-among the entries means that the next read may block, so the records so far should be sent.
+An "entry" is a record to publish, with its line number. A None among the entries means that the next read may block,
+so the records so far should be sent.
 """
 
 import asyncio
-import os
 import re
-import select
-import stat
 import threading
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import chain
@@ -20,57 +17,20 @@ from typing import TypeVar
 from penstock.client.cli.records.input import by_line, csv_rows, json_objects
 from penstock.client.cli.records.input.csv_rows import SEPARATORS, column_index
 from penstock.client.cli.records.input.entries import (
-    MAX_ENTRY_BYTES,
     ColumnMapping,
     InputError,
     InputProgress,
     InputRecord,
     later,
 )
-from penstock.client.cli.records.input.text import BINARY, as_utf8, unpacked, without_unmarked_text
+from penstock.client.cli.records.input.files import chunks_of, unpacked, whole
+from penstock.client.cli.records.input.text import BINARY, as_utf8
 from penstock.client.cli.records.lines import LineParser
 
-CHUNK_BYTES = 1 << 20
 CHUNKS_AHEAD = 4
 """How many chunks of input are read ahead of the producer."""
-STDIN = 0
 
 T = TypeVar("T")
-
-
-def chunks_of(path: Path | None, progress: InputProgress) -> Iterator[bytes]:
-    """Read a file of any kind, or standard input, as its data arrives."""
-    try:
-        with open(STDIN if path is None else path, "rb", buffering=0, closefd=path is not None) as file:
-            while (chunk := file.read(CHUNK_BYTES)) != b"":
-                if chunk is None:  # another program made it non-blocking, and there is no data yet
-                    select.select([file], [], [])
-                    continue
-                progress.bytes_read += len(chunk)
-                yield chunk
-    except OSError as error:
-        raise InputError(None, f"{path or 'standard input'} cannot be read: {error.strerror}") from error
-
-
-def whole(paths: Iterable[Path | None], key: bytes | None, progress: InputProgress) -> Iterator[InputRecord | None]:
-    """Read each file as one entry, exact to the byte."""
-    for number, path in enumerate(paths, start=1):
-        content = bytearray()
-        for chunk in chunks_of(path, progress):
-            content += chunk
-            if len(content) > MAX_ENTRY_BYTES:
-                raise InputError(None, f"{path} is larger than {MAX_ENTRY_BYTES:,} bytes; no topic takes it")
-        yield InputRecord(number, key, bytes(content))
-        yield None
-
-
-def size_of(paths: Iterable[Path | None]) -> int | None:
-    """Return the size of all files together, or None if one of them is a terminal, a pipe or closed."""
-    try:
-        states = [os.stat(STDIN if path is None else path) for path in paths]
-    except OSError:
-        return None
-    return sum(state.st_size for state in states) if all(stat.S_ISREG(state.st_mode) for state in states) else None
 
 
 async def ahead(items: Iterator[T]) -> AsyncIterator[T]:
@@ -153,22 +113,18 @@ class InputSource:
         if self.whole_files:
             progress.files = [str(path or "standard input") for path in self.files]
             return whole(self.files, self.parser.key, progress)
-        chunks = chunks_of(self.files[0], progress)
-        if self.encoding != BINARY:
-            # Lines with a --delimiter are not decompressed: each record may be a compressed value by itself.
-            chunks = unpacked(chunks, decompresses=self.form is not InputFormat.LINES or self.delimiter is None)
-        if self.form is InputFormat.LINES:
-            text = as_utf8(chunks, self.encoding, must_be_text=False)
-            record_delimiter = self.delimiter
-            if record_delimiter is None and self.encoding is None:
-                text = without_unmarked_text(text)
-            if record_delimiter is None and self.encoding == BINARY:
-                record_delimiter = "\n"  # a carriage return may be data
-            groups = (
-                by_line.lines(text) if record_delimiter is None else by_line.separated(text, record_delimiter.encode())
-            )
-            return by_line.entries(groups, self.parser, progress, self.from_line)
-        return self._structured(chunks, progress)
+        if self.form is not InputFormat.LINES:
+            return self._structured(unpacked(self.files[0], progress), progress)
+        return by_line.entries(self._lines(self.files[0], progress), self.parser, progress, self.from_line)
+
+    def _lines(self, path: Path | None, progress: InputProgress) -> Iterator[list[bytes]]:
+        if self.encoding == BINARY:  # a carriage return may be data
+            return by_line.separated(chunks_of(path, progress), (self.delimiter or "\n").encode())
+        if self.delimiter is None:
+            return by_line.lines(as_utf8(unpacked(path, progress), self.encoding, must_be_text=False))
+        # These are not decompressed: each record may be a compressed value by itself.
+        text = as_utf8(chunks_of(path, progress), self.encoding, must_be_text=False, allows_zero="\0" in self.delimiter)
+        return by_line.separated(text, self.delimiter.encode())
 
     def _structured(self, chunks: Iterator[bytes], progress: InputProgress) -> Iterator[InputRecord | None]:
         text = as_utf8(chunks, self.encoding, must_be_text=True)

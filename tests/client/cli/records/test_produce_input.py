@@ -58,7 +58,10 @@ def test_blank_lines_and_old_ends_of_lines(trial: Trial) -> None:
 
 def test_bytes_that_are_no_text(trial: Trial) -> None:
     data = bytes(range(256)).replace(b"\n", b"").replace(b"\r", b"")
-    assert "value_base64" in trial(data + b"\n")["first"][0]
+    assert "value_base64" in trial(data[1:] + b"\n")["first"][0]
+    assert "--encoding binary" in trial(data + b"\n", code=1)["error"]["message"]
+    marked = codecs.BOM_UTF16_LE + data
+    assert base64.b64decode(trial(marked + b"\n", "--encoding", "binary")["first"][0]["value_base64"]) == marked
     error = trial(b"ada,1\n\xff\xfe\x01,2\n", *KEYED, code=1)["error"]
     assert error["message"].startswith(r"line 2 has the key '\xff\xfe\x01', which is not UTF-8")
     assert [record["key"] for record in trial(b"zo\xeb,1\n", *KEYED, "--encoding", "cp1252")["first"]] == ["zoë"]
@@ -98,9 +101,7 @@ def test_rows_with_a_key_and_an_encoding(trial: Trial, form: str) -> None:
     assert "--encoding cp1252" in error
     (record,) = trial(data, "--input", form, "--key", "customer", "--key", "item", "--encoding", "cp1252")["first"]
     assert (record["key"], record["value"]) == ('["zoë-1","café crème"]', '{"customer":"zoë-1","item":"café crème"}')
-    assert trial("customer;item\n".encode("utf-16-le"), "--input", form, code=1)["error"]["message"].startswith(
-        "line 1"
-    )
+    assert "utf-16-le" in trial("customer;item\n".encode("utf-16-le"), "--input", form, code=1)["error"]["message"]
 
 
 def test_a_text_in_a_column_that_means_null(trial: Trial) -> None:
@@ -244,7 +245,7 @@ def test_compressed_input_is_unpacked_unless_its_bytes_are_wanted(trial: Trial) 
     assert trial(data, "--input", "auto", "--key", "customer")["first"][1]["key"] == "bob-2"
     for options in (("--whole-file",), ("--encoding", "binary", "--delimiter", "END")):
         assert base64.b64decode(trial(data, *options)["first"][0]["value_base64"]) == data
-    assert "compressed with gzip" in trial(data, "--delimiter", "END", code=1)["error"]["message"]
+    assert "has zero bytes" in trial(data, "--delimiter", "END", code=1)["error"]["message"]
 
 
 def test_lines_in_utf_16_without_a_mark_are_not_cut_within_characters(trial: Trial) -> None:

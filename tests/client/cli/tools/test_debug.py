@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from penstock.client.cli import run
+from penstock.client.cli.tools import debug
 from penstock.client.cli.tools.metrics_page import may_get_token
 from penstock.client.cli.tools.redaction import without_secrets
 from penstock.protocol.address import host_of
@@ -106,3 +107,13 @@ def test_a_bundle_of_a_cluster_that_is_down(tmp_path: Path) -> None:
     path = tmp_path / "bundle.tar.gz"
     assert run(["debug", "bundle", "-b", REFUSING, "-o", str(path)]) == 10
     assert "cluster.json" in json.loads(_read(path)["missing.json"])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252"])
+@pytest.mark.parametrize("most_bytes", [1_000, 301])
+def test_secrets_are_hidden_in_any_encoding(tmp_path, monkeypatch, encoding, most_bytes):
+    monkeypatch.setattr(debug, "MAX_FILE_BYTES", most_bytes)
+    (tmp_path / "file").write_text("password=hunter2\nname=ida\n" * 8, encoding)
+    text = debug.from_files({"file": tmp_path / "file"}, {})["file"]
+    assert "name=ida" in text
+    assert "hunter2" not in text

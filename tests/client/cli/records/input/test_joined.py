@@ -35,9 +35,9 @@ def test_a_later_mark_in_json(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 100])
 def test_only_marks_at_the_beginning_of_lines_go(size: int) -> None:
-    data = "\ufeffa\n\ufeffb\ufeff\r\ufeff\ufeffc\n\uff21\n".encode() + b"\xef\xbb"
+    data = "\ufeffa\n\ufeffb\ufeff\r\ufeff\ufeffc\n\uff21\n".encode()
     chunks = [data[at : at + size] for at in range(0, len(data), size)]
-    assert b"".join(as_utf8(chunks, None, must_be_text=False)) == "a\nb\ufeff\rc\n\uff21\n".encode() + b"\xef\xbb"
+    assert b"".join(as_utf8(chunks, None, must_be_text=False)) == "a\nb\ufeff\rc\n\uff21\n".encode()
 
 
 def test_bytes_that_are_not_known_to_be_text_stay() -> None:

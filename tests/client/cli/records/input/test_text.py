@@ -15,7 +15,6 @@ MARKED = [
     codecs.BOM_UTF8 + TEXT.encode(),
     codecs.BOM_UTF16_LE + TEXT.encode("utf-16-le"),
     codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
-    codecs.BOM_UTF32_LE + TEXT.encode("utf-32-le"),
 ]
 
 
@@ -32,25 +31,36 @@ def test_a_mark_says_the_encoding_and_is_taken_away(data: bytes, size: int) -> N
 
 
 def test_bytes_without_a_mark_pass_unless_text_is_needed() -> None:
-    data = b"abc\xff\x00\xfe\n"
+    data = b"abc\xff\x80\xfe\n"
     assert _read(data) == data
-    assert _read(MARKED[1], "binary") == MARKED[1]
     with pytest.raises(InputError, match="line 1 is not UTF-8"):
         _read(data, must_be_text=True)
 
 
-@pytest.mark.parametrize(
-    ("head", "told"), [(b"PK\x03\x04\x14\0", "save the table as CSV"), (b"\x1f\x8b\x08\0", "gzip -dc")]
-)
-def test_files_that_are_taken_for_tables(head: bytes, told: str) -> None:
-    with pytest.raises(InputError, match=told):
-        _read(head, "cp1252", size=100, must_be_text=True)
-    assert _read(head, size=100) == head
+@pytest.mark.parametrize("must_be_text", [True, False])
+@pytest.mark.parametrize("data", [b"PK\x03\x04\x14\0\xff", TEXT.encode("utf-16-le"), TEXT.encode("utf-32")])
+def test_zero_bytes_show_that_a_file_is_no_text(data: bytes, must_be_text: bool) -> None:
+    with pytest.raises(InputError, match=r"has zero bytes.*CSV.*--encoding utf-16-le.*--whole-file"):
+        _read(data, size=100, must_be_text=must_be_text)
+
+
+def test_later_zero_bytes_pass_as_in_a_log_after_a_crash() -> None:
+    data = b"a line\n" * 2_000 + bytes(100) + b"the next\n"
+    assert _read(data, size=len(data)) == data
 
 
 def test_a_mark_that_is_none() -> None:
-    with pytest.raises(InputError, match=r"line 1 is not UTF-16-LE.*--encoding binary"):
+    with pytest.raises(InputError, match=r"line 1 is not UTF-16LE.*--encoding binary"):
         _read(b"\xff\xfe\0\xdc\0\0", size=100)
+
+
+@pytest.mark.parametrize("line", [b"\n", b"1\n", b"12\n"])
+def test_a_typed_line_does_not_wait_for_the_next(line: bytes) -> None:
+    def typed() -> Iterator[bytes]:
+        yield line
+        pytest.fail("nobody has typed another line yet")
+
+    assert next(as_utf8(typed(), None, must_be_text=False)) == line
 
 
 def test_nothing_is_read_before_it_is_wanted() -> None:
