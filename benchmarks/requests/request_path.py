@@ -29,7 +29,8 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
-from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.server.connection import KafkaConnection
+from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
 from penstock.node.listeners.kafka.wire import WriteBuffer, put_cdata, put_string
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
@@ -38,6 +39,7 @@ from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_admission import PublishAdmissions
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD
+from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
@@ -117,8 +119,8 @@ class StreamEnd:
 class Channel:
     """A stand-in for the channel to a node, on which other nodes pass calls on."""
 
-    def __init__(self, publisher: PublishHandler) -> None:
-        self._service = MultiplexService({}, {FORWARD_METHOD: publisher.start_forwarded})
+    def __init__(self, batches: ForwardedBatchHandler) -> None:
+        self._service = MultiplexService({}, {FORWARD_METHOD: batches.start_forwarded})
         self._handlers: list[asyncio.Task[None]] = []
 
     def get_state(self) -> grpc.ChannelConnectivity:
@@ -189,7 +191,7 @@ def by_publish(logs: Logs, senders: int) -> list[Send]:
     for node_id in NODES:
         locator = logs.locator(node_id)
         publisher = PublishHandler(node_id, locator, forwarder, limits)
-        channels[node_id] = Channel(publisher)
+        channels[node_id] = Channel(ForwardedBatchHandler(locator, publisher, limits))
         nodes.append((PublishAdmissions(publisher, locator, QuotaManager(dict), None, limits.request_objects), []))
     request = pb.PublishRequest(topic=logs.view.image.topics[TOPIC].name, records=[pb.PublishRecord(value=VALUE)])
     return [Caller(*nodes[number % len(nodes)], request).send for number in range(senders)]
@@ -198,7 +200,7 @@ def by_publish(logs: Logs, senders: int) -> list[Send]:
 class Socket(asyncio.Transport):
     """A client's connection to Kafka's port, on which it sends the same request again and again."""
 
-    def __init__(self, shared: KafkaListenerState, request: bytes) -> None:
+    def __init__(self, shared: KafkaListenerState[KafkaConnection], request: bytes) -> None:
         super().__init__()
         self._request = request
         self._loop = asyncio.get_running_loop()
@@ -244,7 +246,8 @@ def by_kafka(logs: Logs, senders: int) -> list[Send]:
         "in_flight": InFlightLimit(limits.produce_node_bytes),
     }
     parts: dict[str, Any] = {field.name: used.get(field.name) for field in fields(HandlerDependencies)}
-    shared = KafkaListenerState(HandlerDependencies(**parts | {"state": HandlerState()}), lambda *_: None)
+    services = HandlerDependencies(**parts | {"state": HandlerState()})
+    shared = KafkaListenerState[KafkaConnection](services, lambda *_: None)
     batch = build([NewRecord(None, VALUE, wall_ms())], stamp=ProducerStamp(1, 0, 0))
     payload = to_kafka(batch.SerializeToString(), 0).run()
     request = produce_request(kafka_prefix(0, 0, len(payload)) + payload)

@@ -9,11 +9,11 @@ for the replicas of some partitions. Those requests count as stalled, and do not
 partitions they are, their requests leave this limit altogether: see stalled_writes.py.
 
 Small requests overtake large ones, and do not use up their allowance. The two kinds share only the overall limit, at
-which they take turns. So a request waits for earlier ones of its own kind, and later ones cannot starve it.
+which they alternate. So a request waits for earlier ones of its own kind, and later ones cannot starve it.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 
 from penstock.node.network.stalled_writes import WATCHED_BYTES, StalledWrites
 from penstock.node.process.clock import loop_s
@@ -33,16 +33,17 @@ SMALL_BYTES = 64 * 1024
 """A request is small if it and its client's unanswered requests total at most this. It cannot cause an overload."""
 
 _AdmissionQueue = dict["asyncio.Future[None]", int]
-"""Requests that wait for room, the oldest first, and their sizes."""
+"""Requests that wait for admission, the oldest first, and their sizes."""
 
 
 class InFlightLimit:
-    """The node's limit of produced bytes in flight, with the queue of requests that wait for room. Loop thread only."""
+    """The node's limit of produced bytes in flight, with the queue of requests that do not fit. Loop thread only."""
 
     def __init__(self, limit: int, now_s: Callable[[], float] = loop_s, stalled: StalledWrites | None = None) -> None:
         self.limit = limit
         self.stalled = stalled or StalledWrites(limit)
         """Where requests count instead while they wait for stalled partitions."""
+        self._charges = self.stalled.budget.charges
         self.used = 0
         self._now_s = now_s
         self._small: _AdmissionQueue = {}
@@ -72,6 +73,18 @@ class InFlightLimit:
             self._answered += size
         self.release(size, is_small=is_small)
 
+    def finish(self, write_id: Hashable, size: int, *, is_small: bool) -> None:
+        """Stop counting a write that has ended: here as `remove` does, or among the stalled writes if it is there."""
+        if write_id in self._charges:
+            self.stalled.release(write_id)
+        elif not is_small:
+            self._answered += size
+            self.release(size)
+        elif self._small or self._large:
+            self.release(size, is_small=True)
+        else:  # the hot path: as `release`, without a call
+            self.used -= size
+
     def release(self, size: int, *, is_small: bool = False) -> None:
         """Stop counting bytes without crediting them as answered, and admit the waiting requests that now fit."""
         self.used -= size
@@ -88,7 +101,7 @@ class InFlightLimit:
 
     def enter(self, size: int, *, is_small: bool) -> bool:
         """Admit a request if it need not wait. Return whether it was admitted."""
-        # A small request needs room and no small one waiting. A large one needs a short backlog and no large one
+        # A small request needs free bytes and no small one waiting. A large one needs a short backlog and no large one
         # waiting.
         if is_small:
             if (used := self.used) > self.limit or self._small:
@@ -101,19 +114,19 @@ class InFlightLimit:
         self.add(size, is_small=is_small)
         return True
 
-    async def turn(self, size: int, *, is_small: bool, every_s: float, waits_on: Callable[[], None]) -> None:
+    async def wait(self, size: int, *, is_small: bool, every_s: float, waits_on: Callable[[], None]) -> None:
         """Wait for admission after `enter` has failed. `waits_on` is called every `every_s`, and may raise."""
-        line, admission = self._small if is_small else self._large, asyncio.get_running_loop().create_future()
-        line[admission] = size
+        queue, admission = self._small if is_small else self._large, asyncio.get_running_loop().create_future()
+        queue[admission] = size
         self._queued_bytes += size
         try:
             while not admission.done():
                 await asyncio.wait((admission,), timeout=every_s)
-                self.release(0)  # time alone may make room
+                self.release(0)  # time alone may shorten the backlog
                 if not admission.done():
                     waits_on()
         except BaseException:
-            if line.pop(admission, None) is None:
+            if queue.pop(admission, None) is None:
                 self.release(size, is_small=is_small)
             raise
         finally:
@@ -127,15 +140,15 @@ class InFlightLimit:
         """Admit a unary call, which is small up to SMALL_BYTES. Raises OVERLOADED if it is not admitted in time."""
         is_small = size <= SMALL_BYTES
         if not self.enter(size, is_small=is_small):
-            await self.turn(size, is_small=is_small, every_s=PATIENCE_S, waits_on=self._refuse)
+            await self.wait(size, is_small=is_small, every_s=PATIENCE_S, waits_on=self._refuse)
 
     def _refuse(self) -> None:
-        text = f"this node has {self.used} bytes of unanswered batches, and no room for {PATIENCE_S:.0f} s; try again"
+        text = f"this node has {self.used} bytes of unanswered batches, and was full for {PATIENCE_S:.0f} s; try again"
         raise PenstockError(Reason.OVERLOADED, text)
 
-    def _admit(self, line: _AdmissionQueue) -> None:
-        admission = next(iter(line))
-        self.add(line.pop(admission), is_small=line is self._small)
+    def _admit(self, queue: _AdmissionQueue) -> None:
+        admission = next(iter(queue))
+        self.add(queue.pop(admission), is_small=queue is self._small)
         admission.set_result(None)
 
     def _is_backlog_short(self) -> bool:

@@ -19,9 +19,10 @@ from penstock.node.requests.locator import NewPartitionWaiter, PartitionLocator
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
 from penstock.node.services.records.producer_service import ProducerService
-from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_admission import PublishAdmissions
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD
+from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler, LeaderForwardService
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.protocol.count_limits import Count
 
@@ -53,6 +54,7 @@ class RecordSubsystem(Subsystem):
         self.new_partitions = NewPartitionWaiter(view, locator, cluster.others)
         self.publisher = PublishHandler(node_id, locator, cluster.new_forwarder(cluster.write_channels), self._limits)
         view.subscribe(self.publisher.on_image)
+        self._forwarded = ForwardedBatchHandler(locator, self.publisher, self._limits)
         self.quotas = QuotaManager(lambda: view.image.quotas)
         self._admissions = None
         if access.authorizer.enforces or not access.is_on:  # else each call that would be denied is logged
@@ -83,11 +85,11 @@ class RecordSubsystem(Subsystem):
         handlers = (self.producer_service().handler(), self.consumer.handler(), self.subscriptions.handler())
         services.client.add_generic_rpc_handlers(handlers)
         services.peer.add_generic_rpc_handlers((self.consumer.peer_handler(),))
-        forwarded = LeaderForwardService(self.publisher, self.reads)
+        forwarded = LeaderForwardService(self._forwarded, self.reads)
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(forwarded, services.peer)
         applied = AppliedMetadataVersionService(self._view, self.locator.leads)
         applied_pb2_grpc.add_AppliedServiceServicer_to_server(applied, services.peer)
-        services.starters[FORWARD_METHOD] = self.publisher.start_forwarded
+        services.starters[FORWARD_METHOD] = self._forwarded.start_forwarded
         unlimited = ConsumerService(self.locator, self._limits)  # the relaying node enforces the quotas
         services.relayed.extend((unlimited.handler(), self.subscriptions.peer_handler()))
 
@@ -97,4 +99,4 @@ class RecordSubsystem(Subsystem):
 
     async def close(self) -> None:
         """See Subsystem."""
-        await close_all(self.publisher.close, self.locator.late_schemas.close)
+        await close_all(self._forwarded.close, self.publisher.close, self.locator.late_schemas.close)

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.coordinators.transaction.owners import ProducerIdOwnerCache
-from penstock.node.network.stalled_writes import PartitionState
+from penstock.node.network.stall_detector import PartitionState
 from penstock.node.partitions import Partition
 from penstock.node.process.counters import OTHER_RACK, SAME_RACK, UNKNOWN_RACK, NodeCounters
 from penstock.node.requests.schema_barrier import (

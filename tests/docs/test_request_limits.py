@@ -8,7 +8,7 @@ from penstock.client.schemas.avro_limits import MAX_EMPTY_ITEMS
 from penstock.node.cluster.peers import MAX_STREAMS_BETWEEN_NODES
 from penstock.node.listeners.console import listener as console
 from penstock.node.listeners.kafka import shared_limits as shared
-from penstock.node.listeners.kafka.server import connection, frames
+from penstock.node.listeners.kafka.server import frames, listener_state
 from penstock.node.listeners.kafka.shares import membership, session
 from penstock.node.network import http_server as http
 from penstock.node.schemas.json.parsing import MAX_NODES
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.long
 PHRASES = {
     "docs/reference/limits.md": (
         f"{frames.MAX_FRAME_BYTES >> 20} MiB for `Produce`, {frames.MAX_OTHER_BYTES >> 20} MiB for others",
-        f"| {connection.BASE_ITEMS:,}, and one more",
+        f"| {listener_state.BASE_ITEMS:,}, and one more",
         f"| {shared.MAX_POLLS_BYTES >> 20} MiB; {shared.LARGE_POLLS_BYTES >> 20} MiB for one",
         f"have not taken | {shared.SHORT_RESPONSE_BYTES >> 20} MiB |",
         f"| {shared.FULL_RESPONSE_BYTES >> 20} MiB | larger batches wait",

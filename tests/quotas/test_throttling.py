@@ -16,12 +16,9 @@ from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.listeners.kafka.messages.produce import ProduceResponse
 from penstock.node.listeners.kafka.server import connection as module
 from penstock.node.listeners.kafka.server.backpressure import BUFFERED_BYTES, CAUGHT_UP_S, SendTimeEstimator
-from penstock.node.listeners.kafka.server.connection import (
-    ITEM_BYTES,
-    THROTTLED_BYTES,
-    KafkaConnection,
-    KafkaListenerState,
-)
+from penstock.node.listeners.kafka.server.connection import THROTTLED_BYTES, KafkaConnection
+from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
+from penstock.node.listeners.kafka.server.requests import ITEM_BYTES
 from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.listeners.kafka.throttling import LONGEST_WAIT_S, fetch_bytes
 from penstock.node.network.in_flight_limit import InFlightLimit
@@ -189,7 +186,7 @@ async def test_nothing_begins_of_a_client_that_has_given_up(node: Node) -> None:
     await writer.wait_closed()
     (connection,) = node.shared.connections.values()
     await node.run_until(7 - STEP_S / 2)
-    await spin_until(lambda: connection._has_probed)
+    await spin_until(lambda: connection._writer._has_sent_first_byte)
     await spin_until(lambda: _is_disconnected(connection._transport.get_extra_info("socket")))
     await node.run_until(8)
     assert (node.begun, node.shared.connections, node.meter.pause_s(PRODUCED)) == ({"a": 0}, {}, 0)

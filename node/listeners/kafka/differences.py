@@ -326,6 +326,8 @@ OF_TOPICS = (
         files=(
             "node/listeners/kafka/server/frames.py",
             "node/listeners/kafka/server/connection.py",
+            "node/listeners/kafka/server/reading.py",
+            "node/listeners/kafka/server/responses.py",
             "node/listeners/kafka/server/backpressure.py",
         ),
         here="A client that exceeds the [limits of requests and connections](docs/reference/limits.md#kafkas-port) "

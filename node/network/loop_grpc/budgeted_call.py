@@ -133,7 +133,7 @@ class BudgetedCall(ServedCall):
         """The pools in which the latest request has or awaits reservations."""
         self._granted: asyncio.Future[None] | None = None  # done when the awaited reservation is granted
         self._is_counted = False
-        """Whether `CallMemory` may have this call: its read-ahead window, its waiting response, or in `aside`."""
+        """Whether `CallMemory` may have this call: its read-ahead window, its waiting response, or as stalled."""
         self._is_unwinding = False
         """Whether the cancelled handler is still running. It then holds a response, or may still read one."""
 
@@ -195,12 +195,12 @@ class BudgetedCall(ServedCall):
         for pool in pools:
             pool.release(self)
 
-    def step_aside(self) -> None:
+    def count_as_stalled(self) -> None:
         """Stop counting the call and its request, because they count among the stalled writes."""
         if self._connection is not None:
             self.release()
             self._is_counted = True
-            self._memory.aside.add(self)
+            self._memory.stalled_calls.add(self)
 
     def holding_back(self, head: bytes) -> AbstractContextManager[None]:
         """See `CallMemory.holding_back`. It applies to this call's method."""
@@ -422,7 +422,7 @@ class BudgetedCall(ServedCall):
             self._drop_unread()
         if self._is_counted:
             self._memory.end_ahead(self)
-            self._memory.aside.discard(self)
+            self._memory.stalled_calls.discard(self)
             self.release_response()
         self.on_wait = None
         ServedCall._detach(self)  # noqa: SLF001  as above

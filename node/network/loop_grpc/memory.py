@@ -187,7 +187,7 @@ class CallMemory:
         self.holders: set[Holder] = set()
         self.held_bytes = 0
         """The bytes of all requests that are unread or with their handlers."""
-        self.aside: set[Call] = set()
+        self.stalled_calls: set[Call] = set()
         """The calls whose requests count among the stalled writes instead (stalled_writes.py)."""
         self.held_back: dict[tuple[str, bytes], asyncio.Event] = {}
         """The method and the first bytes of the large requests that stay unread, each with the event that ends this."""

@@ -517,7 +517,7 @@ class _ServerConnection(Http2Connection):
         if not call.block:
             call.hold_metadata(len(block) + FIELD_BYTES * len(request.invocation_metadata))
         max_calls = server.admission.most_calls
-        if len(server.handlers) - len(self._memory.aside) >= max_calls and self._handler_count >= max(
+        if len(server.handlers) - len(self._memory.stalled_calls) >= max_calls and self._handler_count >= max(
             LEAST_CALLS, max_calls // len(server.connections)
         ):
             call.refuse_overloaded(f"this node serves {len(server.handlers)} calls")

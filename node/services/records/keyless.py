@@ -6,7 +6,7 @@ That is longest for a slow partition, so one that has had several calls in its t
 
 from collections.abc import Callable
 
-from penstock.node.network.stalled_writes import Key
+from penstock.node.network.stall_detector import Key
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import takes_writes
 

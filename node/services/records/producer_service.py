@@ -29,9 +29,10 @@ from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
 from penstock.node.network.loop_grpc.budgeted_call import budgeted, set_aside
-from penstock.node.network.stalled_writes import CHECK_S, Key
+from penstock.node.network.stall_detector import Key
+from penstock.node.network.stalled_writes import Write
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
-from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
+from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
 from penstock.node.process.wakeup import Wakeup
 from penstock.node.requests.locator import PartitionLocator
@@ -252,7 +253,7 @@ class ProduceStreamHandler:
         """The node's limit on unanswered bytes, which all streams share."""
         self._stalled = unanswered.stalled
         self._unanswered_bytes = 0
-        self._has_room = Wakeup()
+        self._may_read = Wakeup()
         """Set when the unanswered bytes fall below the stream's limit, and when results are sent."""
         self._refusals = 0  # the `_weight` of the results
         self._requests: set[asyncio.Task[_Outcome]] = set()  # these append batches with request ids
@@ -290,7 +291,7 @@ class ProduceStreamHandler:
                 task.cancel()
 
     def _leave_if_done(self) -> None:
-        """The batches of a stream that has broken still count, and may have to step aside."""
+        """The batches of a stream that has broken still count, and their partitions may stall."""
         if not self._in_flight:
             self._stalled.senders.pop(self, None)
 
@@ -298,34 +299,32 @@ class ProduceStreamHandler:
         """See Sender."""
         return {(one.topic_id, one.partition) for one in self._in_flight.values() if one.acks == common_pb2.ACKS_ALL}
 
-    def review(self) -> None:
+    def on_check(self, stalled: set[Key]) -> None:
         """See Sender."""
-        self._step_aside(len(self._in_flight))
+        self._transfer(len(self._in_flight), stalled.__contains__)
 
-    def _step_aside(self, count: int) -> None:
-        """Of the latest `count` batches, let those for stalled partitions step aside."""
-        stalled, user = self._stalled, self._permissions.identity.known_user
-        for holder, batch in islice(reversed(self._in_flight.items()), count):
+    def _transfer(self, count: int, is_stalled: Callable[[Key], bool]) -> None:
+        """Of the latest `count` batches, move those for stalled partitions out of the node's limit."""
+        user = self._permissions.identity.known_user
+        for batch_id, batch in islice(reversed(self._in_flight.items()), count):
             key = batch.topic_id, batch.partition
-            if batch.acks != common_pb2.ACKS_ALL or holder in stalled.held or not stalled.is_stalled(key):
-                continue
-            if stalled.may_hold(owner := stalled.owner_of(user, key)):
-                stalled.add(holder, owner, batch.size)
+            waits = batch.acks == common_pb2.ACKS_ALL and is_stalled(key)
+            if waits and self._stalled.transfer(Write(batch_id, (key,), user, batch.size)):
                 self._of_node.release(batch.size, is_small=batch.is_small)
 
-    async def _hold_back(self, request: ProduceStreamRequest) -> None:
-        """Wait while a request has batches for stalled partitions, and there is no room for those."""
-        stalled, user = self._stalled, self._permissions.identity.known_user
-        keys, tell_s = {(item.topic_id, item.partition) for item in request.batches}, loop_s() + ALIVE_S
-        while any(
-            stalled.would_wait(key, only_if_led=True) and not stalled.has_room(stalled.owner_of(user, key))
-            for key in keys
-        ):
-            set_aside(self._context)
-            if loop_s() >= tell_s:
-                tell_s = loop_s() + ALIVE_S
-                self._tell_queue_time()
-            await asyncio.sleep(CHECK_S)
+    async def _wait_for_budget(self, request: ProduceStreamRequest, size: int) -> None:
+        """Wait while a request has batches for stalled partitions that do not fit. `_transfer` then charges each."""
+        stalled, keys = self._stalled, {(item.topic_id, item.partition): None for item in request.batches}
+        write = Write(self, tuple(keys), self._permissions.identity.known_user, size)
+        admitted = stalled.admit(write, only_if_led=True)
+        try:
+            while not admitted.done():
+                set_aside(self._context)
+                await asyncio.wait((admitted,), timeout=ALIVE_S)
+                if not admitted.done():
+                    self._tell_queue_time()
+        finally:
+            stalled.release(self)
 
     async def _read(self) -> None:
         while True:
@@ -339,27 +338,27 @@ class ProduceStreamHandler:
                 self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
             await self._take(request)
             if self._stalled.is_active:
-                self._step_aside(len(request.batches))
+                self._transfer(len(request.batches), self._stalled.is_stalled)
             del request  # an idle stream would keep it
             if self._call is not None:
                 self._call.release()
             if self._meter.is_noted:
                 await self._note(perf_counter() - began_s)
             while self._unanswered_bytes > self._limits.produce_stream_bytes or len(self._results) > MAX_RESULTS:
-                await self._has_room.wait()
+                await self._may_read.wait()
 
     async def _reserve(self, request: ProduceStreamRequest) -> None:
-        """Wait until the client's limits allow the request, and the node has room for it."""
+        """Wait until the client's limits allow the request, and the node admits it."""
         size = sum([len(item.batch or item.requests) for item in request.batches])
         if self._meter.is_noted:
             await turn_to_write(self._meter, size, self._tell)
-        if self._stalled.is_active and request.acks == common_pb2.ACKS_ALL:
-            await self._hold_back(request)
+        if self._stalled.is_active and request.acks == common_pb2.ACKS_ALL and request.batches:
+            await self._wait_for_budget(request, size)
         is_small = size + self._unanswered_bytes <= SMALL_BYTES
         if not self._of_node.enter(size, is_small=is_small):
             if not is_small and self._of_node.queue_time_s() >= ALIVE_S:
                 self._tell_queue_time()
-            await self._of_node.turn(size, is_small=is_small, every_s=ALIVE_S, waits_on=self._tell_queue_time)
+            await self._of_node.wait(size, is_small=is_small, every_s=ALIVE_S, waits_on=self._tell_queue_time)
         self._reserved, self._is_small = size, is_small
 
     def _tell_queue_time(self) -> None:
@@ -460,7 +459,7 @@ class ProduceStreamHandler:
         reserved, self._reserved = self._reserved, 0
         self._of_node.release(reserved, is_small=self._is_small)
         while self._refusals > MAX_REFUSALS:
-            await self._has_room.wait()
+            await self._may_read.wait()
         self._of_node.add(reserved, is_small=self._is_small)
         self._reserved = reserved
 
@@ -510,16 +509,13 @@ class ProduceStreamHandler:
         fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
         partition.append_batch(new(AppendRequest, fields), done)
 
-    def _done(self, holder: int, outcome: _Outcome) -> None:
-        batch_number, size, is_small, acks, _, _ = self._in_flight.pop(holder)
+    def _done(self, batch_id: int, outcome: _Outcome) -> None:
+        batch_number, size, is_small, acks, _, _ = self._in_flight.pop(batch_id)
         answered = acks != common_pb2.ACKS_NONE
         if self._unanswered_bytes > self._limits.produce_stream_bytes:
-            self._has_room.set()
+            self._may_read.set()
         self._unanswered_bytes -= size
-        if holder in self._stalled.held:
-            self._stalled.leave(holder)
-        else:
-            self._of_node.remove(size, is_small=is_small)
+        self._of_node.finish(batch_id, size, is_small=is_small)
         if self._ended:
             self._leave_if_done()
         if isinstance(outcome, PenstockError):
@@ -544,7 +540,7 @@ class ProduceStreamHandler:
                 self._pause_ms = self._queue_ms = 0
                 if self._refusals or len(sending) >= MAX_RESULTS:
                     self._refusals = sum(_weight(outcome) for _, outcome in self._results)
-                    self._has_room.set()
+                    self._may_read.set()
                 response = write_response(sending, pause_ms, self._quota, queue_ms)
                 del sending
                 await self._context.write(response)

@@ -21,7 +21,8 @@ from penstock.node.network.loop_grpc.whole_calls import ListedCall
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import GRPC
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.publish import CallOutcome, InFlightEntry, PublishCall, PublishHandler
+from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.records.publish_calls import CallOutcome, InFlightEntry, PublishCall
 from penstock.node.services.rpc.readdressing import LISTENER, readdressed
 from penstock.node.services.rpc.requests import LimitedParser
 from penstock.node.services.rpc.status import end_of
@@ -197,10 +198,7 @@ class PublishAdmissions:
     def ended(self, call: _AdmittedCall, grant: _Grant | None, size: int) -> None:
         """Stop counting a call as in progress."""
         self._counters.running[_COUNTED_AS] -= 1
-        if call in self._stalled.held:
-            self._stalled.leave(call)
-        else:
-            self.limit.release(size, is_small=True)
+        self.limit.finish(call, size, is_small=True)
         if grant is not None and self._guard is not None:
             del grant.calls[call]
             if not grant.calls:

@@ -189,7 +189,7 @@ async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> N
         now_s += 1
         assert now_s <= 2
 
-    await unanswered.turn(MIB, is_small=False, every_s=0, waits_on=wait_on)
+    await unanswered.wait(MIB, is_small=False, every_s=0, waits_on=wait_on)
     assert unanswered.used == 2 * LEAST_BYTES + MIB
 
 

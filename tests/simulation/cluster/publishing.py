@@ -11,6 +11,7 @@ from penstock.internal.v1.forward_pb2 import ForwardPublishRequest
 from penstock.node.services.records import publish_delivery
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_admission import PublishAdmissions
+from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
 from penstock.protocol.reasons import Outcome as Effect
@@ -192,7 +193,7 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
     nearly always left before it could hear what has become of its partitions.
     """
     build, forward_request = publish_delivery.build, publish_delivery._forward_request
-    make, start, take = PublishHandler.__init__, PublishHandler.start_forwarded, PublishAdmissions.take
+    make, start, take = PublishHandler.__init__, ForwardedBatchHandler.start_forwarded, PublishAdmissions.take
     limit_s = scheduler.rng("publish limit").choice(LIMITS_S)
 
     def host() -> str:
@@ -208,10 +209,10 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         publisher.limit_s = min(publisher.limit_s, limit_s)
 
     def handled(handle: Any) -> Any:
-        async def call(publisher: PublishHandler, request: Any, *more: Any, **named: Any) -> Any:
+        async def call(handler: Any, request: Any, *more: Any, **named: Any) -> Any:
             ended = opened(request.publish if isinstance(request, ForwardPublishRequest) else request)
             try:
-                return await handle(publisher, request, *more, **named)
+                return await handle(handler, request, *more, **named)
             finally:
                 ended()
 
@@ -222,10 +223,10 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
             call.on_end = opened(pb.PublishRequest.FromString(call.message))
         take(admissions, calls)
 
-    def note_and_start(publisher: PublishHandler, data: bytes, timeout_s: float, answer: Any) -> Any:
+    def note_and_start(handler: ForwardedBatchHandler, data: bytes, timeout_s: float, answer: Any) -> Any:
         ended = opened(ForwardPublishRequest.FromString(data).publish)
         try:
-            stop = start(publisher, data, timeout_s, lambda outcome: (ended(), answer(outcome)))
+            stop = start(handler, data, timeout_s, lambda outcome: (ended(), answer(outcome)))
         except PenstockError:
             ended()
             raise
@@ -243,8 +244,8 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
     with (
         mock.patch.object(PublishHandler, "__init__", make_impatient),
         mock.patch.object(PublishHandler, "publish", handled(PublishHandler.publish)),
-        mock.patch.object(PublishHandler, "append_here", handled(PublishHandler.append_here)),
-        mock.patch.object(PublishHandler, "start_forwarded", note_and_start),
+        mock.patch.object(ForwardedBatchHandler, "append_here", handled(ForwardedBatchHandler.append_here)),
+        mock.patch.object(ForwardedBatchHandler, "start_forwarded", note_and_start),
         mock.patch.object(PublishAdmissions, "take", note_and_take),
         mock.patch.object(publish_delivery, "build", note_and_build),
         mock.patch.object(publish_delivery, "_forward_request", note_and_forward),

@@ -1,17 +1,19 @@
 """Backpressure on Kafka's port: when a connection is read, and when its Produce requests may begin.
 
 A busy node refuses nothing. It stops reading, so that TCP slows the clients down. The connection asks these classes,
-and pauses and resumes its transport itself. Quotas are in throttling.py.
+and reading.py pauses and resumes its transport. Quotas are in throttling.py.
 """
 
 import asyncio
 import contextlib
 import socket
 from collections import deque
-from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Generic, Protocol, TypeVar
 
 from penstock.node.network.in_flight_limit import QUEUE_S, SMALL_BYTES, InFlightLimit
+from penstock.node.network.stall_detector import Key
+from penstock.node.network.stalled_writes import StalledWrites, Write
 from penstock.node.process.clock import loop_s
 
 # ---- the memory for the requests of all clients (ADR 45)
@@ -43,7 +45,7 @@ class PausableConnection(Protocol):
         """Whether the arriving request takes longer than other connections should have to wait."""
         ...
 
-    def check_room(self) -> None:
+    def update_reading(self) -> None:
         """Check again whether the connection may read."""
         ...
 
@@ -67,7 +69,7 @@ class RequestMemoryPool(Generic[R]):
         """The sum of these reservations."""
         self._last_reserved_s = now_s()
         """When a connection last got a reservation."""
-        self._line: dict[R, None] = {}
+        self._queue: dict[R, None] = {}
         """The queue of connections that wait for memory, oldest first."""
         self._stuck: dict[R, float] = {}
         """The waiting connections that have no pending response which would free memory, and since when they wait."""
@@ -88,24 +90,24 @@ class RequestMemoryPool(Generic[R]):
         if self._finishing and not self.is_full:
             self._finishing.clear()
             self._reserved = 0
-        if self._line:
+        if self._queue:
             self._schedule_resume()
 
     def may_read(self, reader: R, *, has_unanswered: bool) -> bool:
-        """Return whether a connection that holds memory may take more. If not, its `check_room` is called later."""
+        """Return whether a connection that holds memory may take more. If not, its `update_reading` is called later."""
         if self.is_full and (has_unanswered or not self._reserve(reader)):
-            self._line[reader] = None
+            self._queue[reader] = None
             if not has_unanswered:
                 self._stuck.setdefault(reader, self._now_s())
             return False
-        if self._line:
-            self.step_out(reader)
+        if self._queue:
+            self.dequeue(reader)
         return True
 
-    def step_out(self, reader: R) -> None:
+    def dequeue(self, reader: R) -> None:
         """Remove the connection from the queue for memory."""
-        if reader in self._line:
-            del self._line[reader]
+        if reader in self._queue:
+            del self._queue[reader]
             self._stuck.pop(reader, None)
             self._schedule_resume()
 
@@ -117,7 +119,7 @@ class RequestMemoryPool(Generic[R]):
 
     def leave(self, reader: R) -> None:
         """Forget a connection that has ended."""
-        self.step_out(reader)
+        self.dequeue(reader)
         self.arrived(reader)
 
     def overdue(self, now_s: float) -> list[R]:
@@ -161,31 +163,94 @@ class RequestMemoryPool(Generic[R]):
         return True
 
     def _schedule_resume(self) -> None:
-        if not self._is_due and (self._stuck if self.is_full else self._line):
+        if not self._is_due and (self._stuck if self.is_full else self._queue):
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._resume_next)
 
     def _resume_next(self) -> None:
         self._is_due = False
-        reader = next(iter(self._stuck if self.is_full else self._line), None)
+        reader = next(iter(self._stuck if self.is_full else self._queue), None)
         if reader is not None and (not self.is_full or self._reserve(reader)):
-            self.step_out(reader)
-            reader.check_room()
+            self.dequeue(reader)
+            reader.update_reading()
+
+
+class ConnectionMemory:
+    """The memory of one connection's requests: in the pool, among the stalled writes, or before a login in neither.
+
+    Responses have an order, so none can pass one that waits for a stalled partition. That is why all requests of the
+    connection count as one stalled write.
+    """
+
+    __slots__ = ("_is_pooled", "_pool", "_stalled", "arriving", "is_stalled", "used")
+
+    def __init__(self, pool: RequestMemoryPool[Any], stalled: StalledWrites) -> None:
+        self._pool, self._stalled = pool, stalled
+        self.used = 0
+        """The bytes of unanswered requests, plus `arriving`."""
+        self.arriving = 0
+        """The bytes held for requests that are not parsed yet."""
+        self._is_pooled, self.is_stalled = True, False
+
+    def count(self, size: int, arriving: int = 0) -> None:
+        """Add `size` bytes, of which `arriving` are not parsed yet. Negative numbers free memory."""
+        self.used += size
+        if arriving:
+            self.arriving += arriving
+            if self._is_pooled:
+                self._pool.arriving += arriving
+        if self._is_pooled:
+            self._pool.count(size)
+        elif self.is_stalled:
+            self._stalled.budget.resize(self, size)
+
+    @property
+    def has_budget(self) -> bool:
+        """Whether a connection that `is_stalled` may read and begin further requests."""
+        budget = self._stalled.budget
+        return budget.fits_new(budget.charges[self].tenant)
+
+    def transfer(self, partitions: Iterable[Key], user: str) -> bool:
+        """Move from the pool to the stalled writes, if `StalledWrites.transfer` agrees. Return whether it did."""
+        if not (self._is_pooled and self._stalled.transfer(Write(self, tuple(partitions), user, self.used))):
+            return False
+        self.is_stalled = True
+        self.leave_pool()
+        return True
+
+    def leave_pool(self) -> None:
+        """Stop counting in the pool."""
+        self._is_pooled = False
+        self._pool.arriving -= self.arriving
+        self._pool.count(-self.used)
+
+    def join_pool(self) -> None:
+        """Count in the pool from now on: after the login, or when the stall is over."""
+        self._stalled.release(self)
+        self._is_pooled, self.is_stalled = True, False
+        self._pool.arriving += self.arriving
+        self._pool.count(self.used)
+
+    def close(self) -> None:
+        """Free everything, because the connection has ended."""
+        self.count(-self.used, -self.arriving)
+        self._stalled.release(self)
+        self.is_stalled = False
 
 
 # ---- admission of Produce
 #
-# A connection's Produce requests take turns with those of all other clients of the node: see `InFlightLimit`.
+# A connection's Produce requests queue with those of all other clients of the node: see `InFlightLimit`.
 
 
 class ProduceAdmission:
     """One connection's entry in the node's admission queue. Its requests ask one at a time. Loop thread only."""
 
-    def __init__(self, of_node: InFlightLimit, on_turn: Callable[[], None]) -> None:
-        """`on_turn` is called when a request that had to wait may begin."""
+    def __init__(self, of_node: InFlightLimit, on_admitted: Callable[[], None]) -> None:
+        """`on_admitted` is called when a request that had to wait may begin."""
         self._of_node = of_node
-        self._on_turn = on_turn
-        self._is_aside = False
+        self._on_admitted = on_admitted
+        self._is_stalled = False
         """Whether the admitted requests count among the stalled writes instead."""
         self._running = 0
         """Bytes of requests that have begun and are not answered."""
@@ -203,7 +268,7 @@ class ProduceAdmission:
             is_small = self._is_small = size + self._running <= SMALL_BYTES
             if self._of_node.enter(size, is_small=is_small):
                 self._granted = size
-                if self._is_aside:
+                if self._is_stalled:
                     self._of_node.release(size, is_small=is_small)
             else:
                 self._waiting = asyncio.create_task(self._wait(size, is_small=is_small))
@@ -222,20 +287,20 @@ class ProduceAdmission:
         self._running -= size
         if is_small:
             self._running_small -= size
-        if not self._is_aside:
+        if not self._is_stalled:
             self._of_node.remove(size, is_small=is_small)
 
-    def step_aside(self) -> None:
-        """Take the admitted requests out of the node's limit. Later ones still wait for their turn, and then leave."""
-        if not self._is_aside:
-            self._is_aside = True
+    def leave_limit(self) -> None:
+        """Take the admitted requests out of the node's limit. Later ones still wait for admission, and then leave."""
+        if not self._is_stalled:
+            self._is_stalled = True
             small, large = self._admitted()
             self._of_node.release(small, is_small=True)
             self._of_node.release(large)
 
-    def come_back(self) -> None:
-        """Undo `step_aside`."""
-        self._is_aside = False
+    def rejoin_limit(self) -> None:
+        """Undo `leave_limit`."""
+        self._is_stalled = False
         small, large = self._admitted()
         self._of_node.add(small, is_small=True)
         self._of_node.add(large)
@@ -249,16 +314,16 @@ class ProduceAdmission:
         """Leave the queue and release all admitted bytes, because the connection has ended."""
         if self._waiting is not None:
             self._waiting.cancel()
-        self.step_aside()
+        self.leave_limit()
         self._running = self._running_small = self._granted = 0
 
     async def _wait(self, size: int, *, is_small: bool) -> None:
-        if not self._of_node.enter(size, is_small=is_small):  # room may have come before this task began
-            await self._of_node.turn(size, is_small=is_small, every_s=2 * QUEUE_S, waits_on=lambda: None)
+        if not self._of_node.enter(size, is_small=is_small):  # bytes may have been freed before this task began
+            await self._of_node.wait(size, is_small=is_small, every_s=2 * QUEUE_S, waits_on=lambda: None)
         self._waiting, self._granted = None, size
-        if self._is_aside:
+        if self._is_stalled:
             self._of_node.release(size, is_small=is_small)
-        self._on_turn()
+        self._on_admitted()
 
 
 # ---- the time that requests have waited, unread, in the operating systems' buffers

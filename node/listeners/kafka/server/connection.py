@@ -1,8 +1,11 @@
-"""One connection of a Kafka client: reads its requests, calls their handlers, and writes the responses.
+"""One connection of a Kafka client: when it is read, when its requests begin, and how it ends.
+
+reading.py pauses the socket and times what arrives, frames.py and requests.py decode that, and responses.py sends the
+answers. listener_state.py has what all connections share.
 
 Requests are begun in order and answered in order. Produce and OffsetCommit run side by side, so that a client with
 several of them in flight does not wait for each commit; anything else begins when all before it is answered. Produce
-also waits for its turn in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading stops
+also waits for admission in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading stops
 while too much is unanswered, here or in the whole node, or while the client does not take its responses. Anything but a
 Kafka request ends the connection, and a gRPC connection is passed on.
 
@@ -12,8 +15,7 @@ closed.
 
 Memory is counted in three places: a stranger's in the node's *budget* (network/budget.py), which also shares out the
 loop's time; other clients' requests in the *pool* (backpressure.py); long polls and responses in shared_limits.py.
-A connection that waits for a stalled partition can get no later response, so all its requests step aside: they count
-among the stalled writes (network/stalled_writes.py) instead of in the pool.
+While a connection waits for a stalled partition, its requests count in network/stalled_writes.py instead of the pool.
 """
 
 import asyncio
@@ -21,10 +23,10 @@ import logging
 import socket
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.guard.access.identity import ANONYMOUS_USER
@@ -34,8 +36,6 @@ from penstock.node.listeners.kafka import throttling
 from penstock.node.listeners.kafka.api import (
     ConnectionState,
     DisconnectError,
-    EncodedResponse,
-    HandlerDependencies,
     HandlerState,
     KafkaApi,
     RequestContext,
@@ -44,32 +44,26 @@ from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, NEVER_INT
 from penstock.node.listeners.kafka.listener_view import MAIN_LISTENER, ListenerView
 from penstock.node.listeners.kafka.records.produce import awaited_by
 from penstock.node.listeners.kafka.server import authentication, frames
-from penstock.node.listeners.kafka.server.authentication import ConnectionAuthenticator
 from penstock.node.listeners.kafka.server.backpressure import (
-    STALLED_S,
+    ConnectionMemory,
     ProduceAdmission,
-    ReceiveLowWatermark,
-    RequestMemoryPool,
-    SendTimeEstimator,
 )
-from penstock.node.listeners.kafka.server.counting import KafkaRequestCounter
-from penstock.node.listeners.kafka.server.versions import API_VERSIONS, APIS
+from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
+from penstock.node.listeners.kafka.server.reading import SocketReader
+from penstock.node.listeners.kafka.server.requests import ITEM_BYTES, QueuedRequest, is_unacknowledged, read_unusual
+from penstock.node.listeners.kafka.server.responses import MAX_UNSENT_BYTES, ResponseWriter, encoded
+from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.listeners.kafka.shared_limits import (
     ITEM_US,
     LARGE_POLLS_BYTES,
     LIGHT_ITEMS,
     MAX_FRAME_BYTES,
     MAX_POLLS_BYTES,
-    MAX_RESPONSES_BYTES,
-    SharedLimits,
 )
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
-from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
-from penstock.node.network.stalled_writes import Key
+from penstock.node.network.budget import REQUEST_US, ConnectionAccount
+from penstock.node.network.stall_detector import Key
 from penstock.node.network.tls.subject import subject_of_connection
-from penstock.node.process import shares
-from penstock.node.process.clock import agreed_ms
-from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.address import unmapped
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.tuples import new
@@ -78,28 +72,16 @@ _log = logging.getLogger("penstock.node.listeners.kafka.connection")
 
 MAX_WAITING = 100
 """Reading stops when this many requests of a connection have not begun."""
-MAX_UNSENT_BYTES = 1 << 20
-"""Unsent responses above this size are sent at once. No request begins while the socket has no room for them."""
-PIECE_BYTES = 256 << 10  # with TLS, responses are written in pieces of this size (see `_send`)
 COPIED_BYTES = 16 << 10
 """Up to this size, copying a request out of the receive buffer costs less than finding out whether it must wait."""
 THROTTLED_BYTES = 256 << 10
 """While the next request waits for its quotas, reading stops once the connection's requests exceed this size."""
 SMALL_SHARE = 1 / 64
 """A client with at most this share of the request pool does not count as stalled if it reads responses slowly."""
-SLOW_S = 60.0
-"""A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its responses."""
-ARRIVAL_S = 60.0
-SLOWEST_BYTES_S = 1024
-"""A request must arrive at this rate, with ARRIVAL_S of grace. Nor may it stand still for ARRIVAL_S."""
-FULL_ROOM_BYTES = 32 << 10
+FULL_POOL_READ_BYTES = 32 << 10
 """How much is received at once while the node's memory for requests is full."""
-BASE_ITEMS = 50_000
-"""A request may have this many items (see wire.py), plus one for each topic and partition of the cluster."""
-ITEM_BYTES = 512
-"""The estimated memory of the objects for one item, or for the request itself, until it is answered."""
 FREE_ITEMS = REQUEST_US // ITEM_US
 """How many items the time estimate for a request already covers."""
 STRANGER_REQUESTS = 20
@@ -131,66 +113,6 @@ _OPEN, _ABORTED, _DRAINING, _CLOSED = _Phase.OPEN, _Phase.ABORTED, _Phase.DRAINI
 """Aliases, because looking up a member of an enum costs as much as a call."""
 
 
-class KafkaListenerState:
-    """The state that all connections of a listener share, including the receive buffer `room`."""
-
-    def __init__(
-        self,
-        services: HandlerDependencies,
-        pass_on: Callable[[asyncio.Transport, bytes], None],
-        budget: NodeBudget | None = None,
-    ) -> None:
-        self.services = services
-        self.budget = budget or NodeBudget()
-        self.authenticator = ConnectionAuthenticator(services.access, agreed_ms)
-        self.counts = KafkaRequestCounter(services.locator.counters)
-        self.pass_on = pass_on
-        """Takes over a gRPC connection, with the bytes that were already read from it."""
-        self.room = memoryview(bytearray(frames.ROOM_BYTES))
-        self.connections: dict[int, KafkaConnection] = {}
-        self.opened = 0  # the number of connections so far, which gives each its id
-        self.memory: RequestMemoryPool[KafkaConnection] = RequestMemoryPool(services.config.limits.produce_node_bytes)
-        self.limits = SharedLimits(self.memory.is_clogged)
-        self.most_items = BASE_ITEMS
-        self.blocked: dict[KafkaConnection, None] = {}
-        """The connections whose responses count in `limits`, in the order in which their clients last read some."""
-        self.stopping = False
-        self._complaints = RateLimitedLogger(_log)
-        self.stalled = services.in_flight.stalled
-        self.stalled.senders[self] = None
-
-    def awaited(self) -> Iterator[Key]:
-        """See Sender."""
-        for connection in self.connections.values():
-            if not connection.is_idle:
-                yield from connection.awaited()
-
-    def review(self) -> None:
-        """See Sender."""
-        for connection in [one for one in self.connections.values() if not one.is_idle or one in self.stalled.held]:
-            connection.review()
-
-    def complain(self, text: str) -> None:
-        """Log a problem with a client, at a limited rate."""
-        self._complaints.say(text)
-
-
-class QueuedRequest(NamedTuple):
-    """A request that waits for its turn."""
-
-    api: KafkaApi
-    version: int
-    correlation: int | None
-    """The correlation id. None if the request came as a bare SASL token, and is answered as one."""
-    message: Any
-    client_id: str
-    size: int
-    sent_s: float = 0.0
-    """The earliest time at which the client may have sent it, by the loop's clock."""
-    weight: int = ITEM_BYTES
-    """The memory that it takes in the pool: its size and its objects. 0 if it counts among the long polls instead."""
-
-
 class _PendingResponse:
     """The response to a request that has begun. It is sent when all before it are."""
 
@@ -217,25 +139,17 @@ class _EndedTransport(asyncio.Transport):
 class KafkaConnection(asyncio.BufferedProtocol):
     """A connection of a Kafka client: reads requests, calls their handlers, answers in order. Loop thread only."""
 
-    def __init__(self, shared: KafkaListenerState, listener: ListenerView = MAIN_LISTENER) -> None:
+    def __init__(self, shared: "KafkaListenerState[KafkaConnection]", listener: ListenerView = MAIN_LISTENER) -> None:
         self._shared, self._listener = shared, listener
-        self._frames = frames.FrameReader(shared.room)
+        self._frames = frames.FrameReader(shared.receive_buffer)
         self._waiting: deque[QueuedRequest] = deque()
         self._running: deque[_PendingResponse] = deque()
         self._admission = ProduceAdmission(shared.services.in_flight, self._proceed)
         self._throttle = throttling.QuotaThrottle(shared.services.quotas, self, self._proceed)
-        self._send_times = SendTimeEstimator()
-        self._unsent: list[Buffer] = []
-        self._pieces: deque[list[Buffer]] = deque()  # pieces of responses that wait to be encrypted
-        self._has_probed = False  # `probe` has already sent the first byte of the next response
-        self._bytes = 0  # the bytes of unanswered requests, plus `_held`
-        self._held = 0  # the bytes held for requests that are not parsed yet
-        self._owner: str | None = None  # set while `_bytes` count among the stalled writes, and not in the pool
-        self._may_write = True
-        self._may_read = True
+        self._memory = ConnectionMemory(shared.memory, shared.stalled)
         self._phase = _CLOSED
         self._has_shed = False  # `shed` has dropped its waiting requests
-        self._is_in_line = False  # its next request is not parsed until the loop has time for it
+        self._awaits_loop_time = False  # its next request is not parsed until the loop has time for it
         self.is_stranger = False
         """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
         self._stranger_bytes = self._stranger_requests = 0
@@ -243,14 +157,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._account: ConnectionAccount  # its share of the node's budget
         self._pause: asyncio.TimerHandle | None = None  # a delay for the connection quota or `info.rest_s`
         self._transport: asyncio.Transport
-        self._low_watermark: ReceiveLowWatermark
+        self._writer: ResponseWriter
+        self._reader: SocketReader
         self.info: ConnectionState
-        self.used_s = 0.0
-        """When something arrived last, by the loop's clock."""
-        self._resumed_s = 0.0  # when reading went on after a stop
-        self._arriving_s = 0.0  # for how long the request that is arriving was read, until `used_s`
-        self._blocked_s = 0.0  # when the client was last seen to take responses, while some wait
-        self._unread = 0  # the bytes of responses that waited at `_blocked_s`
 
     # ---- asyncio's callbacks
 
@@ -258,22 +167,23 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Count the connection, or refuse it."""
         stream = self._transport = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
         shared = self._shared
-        self._low_watermark = ReceiveLowWatermark(stream)
+        self._loop = asyncio.get_running_loop()
+        self._reader = SocketReader(stream, self._frames, self._loop.time)
         shared.opened += 1
         peer = transport.get_extra_info("peername") or ("",)
         self.info = ConnectionState(shared.opened, unmapped(str(peer[0])), subject_of_connection(transport))
         self.info.limits, self._account = shared.limits, ConnectionAccount(shared.budget, transport)
         self.info.listener = self._listener
         self.info.is_encrypted = transport.get_extra_info("sslcontext") is not None
+        self._writer = self._new_writer()
         self._is_beyond_limit = len(shared.connections) >= shared.services.config.limits.kafka_connections
         problem = "the node is stopping" if shared.stopping else None
         if problem is None and self._is_beyond_limit:
-            problem = self._share_problem(shared.authenticator.user_at_start(self.info))
+            problem = shared.share_problem(self, shared.authenticator.user_at_start(self.info))
         if problem is not None:
             shared.complain(f"refused a Kafka client at {self.info.host}: {problem}")
             stream.abort()
             return
-        self._loop = asyncio.get_running_loop()
         hosts = (other.info.host for other in shared.connections.values())
         pause_s = admit(shared.services.quotas, self.info.host, hosts)
         if pause_s is None:
@@ -288,19 +198,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._phase = _OPEN
         if shared.authenticator.must_log_in(self.info):
             self.is_stranger, self._frames.limit = True, frames.MAX_STRANGER_BYTES
+            self._memory.leave_pool()
             self._account.expect_login(self.abort, partial(self.refuse, "it has not logged in in time"))
-        self.used_s = self._loop.time()
         if pause_s:
             self._pause = self._loop.call_later(pause_s, self._resume)
-            self.check_room()
+            self.update_reading()
 
-    def _share_problem(self, user: str | None) -> str | None:
-        """Return why this connection gets none of the headroom beyond the limit. `user` is None before a login."""
-        others = [other for other in self._shared.connections.values() if other is not self]
-        own = 0 if user is None else sum(other.user == user for other in others)
-        if shares.has_room(self._shared.services.config.limits.kafka_connections, len(others), own):
-            return None
-        return f"{len(others)} connections are open" + ("" if user is None else f", {own} of them for user {user!r}")
+    def _new_writer(self) -> ResponseWriter:
+        return ResponseWriter(self._transport, weakref.proxy(self), self.info.limits.responses, self._shared.blocked)
 
     @property
     def user(self) -> str | None:
@@ -313,16 +218,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Return the buffer to receive into."""
         del sizehint
         memory = self._shared.memory
-        if memory.used > memory.limit and not self._held:
-            return self._frames.room()[:FULL_ROOM_BYTES]
+        if memory.used > memory.limit and not self._memory.arriving:
+            return self._frames.room()[:FULL_POOL_READ_BYTES]
         return self._frames.room()
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process the bytes that were received."""
-        now_s = self._loop.time()
-        self._arriving_s = self._arriving_s + self._silent_s(now_s) if self._held else 0.0
-        self.used_s = now_s
-        self._send_times.received(nbytes, now_s - self._resumed_s)
+        self._reader.received(nbytes, self._memory.arriving)
         self._frames.received(nbytes)
         self._take_all()
         if self.is_stranger and self._phase is not _CLOSED:
@@ -330,7 +232,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if self._stranger_bytes > STRANGER_BYTES:
                 self.refuse(f"it has sent {self._stranger_bytes} bytes without a login")
             else:
-                self._account.hold(max(self._held, STRANGER_COPIES * self._stranger_bytes))
+                self._account.hold(max(self._memory.arriving, STRANGER_COPIES * self._stranger_bytes))
 
     def eof_received(self) -> bool:
         """Close the connection at the client's EOF. Kafka's clients never half-close."""
@@ -338,31 +240,30 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         """Note that the client is not reading its responses."""
-        self._may_write = False
-        self._blocked_s = self._loop.time()
+        self._writer.may_write, self._writer.blocked_s = False, self._loop.time()
 
     def resume_writing(self) -> None:
         """Continue, now that the client has read its responses."""
-        self._may_write = True
+        self._writer.may_write = True
         self._loop.call_soon(self._write_on)  # TLS must not be entered again from here
 
     def _write_on(self) -> None:
-        self._write_pieces()
-        if self._may_write:
-            self._release_responses()
+        self._writer.write_pieces()
+        if self._writer.may_write:
+            self._writer.release()
             self._proceed()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel this client's work. Appended batches stay, and Produce requests with acks=0 are still processed."""
         del exc
         may_go_on = self._phase is _OPEN and not self.is_stranger
-        self._pieces.clear()
-        self._release_responses()
-        # `is_behind`: some received requests are not parsed yet. `_is_unacknowledged`: a Produce with acks=0.
-        if may_go_on and (self._frames.is_behind or any(map(_is_unacknowledged, self._waiting))):
-            self._phase, self._may_write = _DRAINING, True
+        self._writer.pieces.clear()
+        self._writer.stop()
+        # `is_behind`: some received requests are not parsed yet. `is_unacknowledged`: a Produce with acks=0.
+        if may_go_on and (self._frames.is_behind or any(map(is_unacknowledged, self._waiting))):
+            self._phase, self._writer.may_write = _DRAINING, True
             self._shared.memory.leave(self)
-            if self._waiting and not _is_unacknowledged(self._waiting[0]):
+            if self._waiting and not is_unacknowledged(self._waiting[0]):
                 self._throttle.close()
             self._proceed()
         else:
@@ -387,20 +288,22 @@ class KafkaConnection(asyncio.BufferedProtocol):
         services = self._shared.services
         self._admission = ProduceAdmission(services.in_flight, lambda: None)
         self._throttle = throttling.QuotaThrottle(services.quotas, weakref.proxy(self), lambda: None)
-        self._frames, self._transport = frames.FrameReader(self._shared.room), _EndedTransport()
-        self._unsent, self.info.state = [], HandlerState()
+        self._frames, self._transport = frames.FrameReader(self._shared.receive_buffer), _EndedTransport()
+        self._reader = SocketReader(self._transport, self._frames, self._loop.time)
+        self._writer = self._new_writer()
+        self.info.state = HandlerState()
         self._account = ConnectionAccount(self._shared.budget, self._transport)
 
     # ---- requests
 
     def _take_all(self) -> None:
-        """Take the requests that have arrived, and stop reading if there is no room for more."""
+        """Take the requests that have arrived, and stop reading if no more may come."""
         self._frames.has_headers = not self.info.sends_bare_tokens
         try:
-            may_take = not (self._running or self._waiting or self._is_in_line) or self._may_take()
+            may_take = not (self._running or self._waiting or self._awaits_loop_time) or self._may_take()
             while may_take and (frame := self._frames.following()) is not None:
                 if not self._take(frame):
-                    self._is_in_line = True
+                    self._awaits_loop_time = True
                     self._frames.put_back(frame)
                 if self._phase is _CLOSED or self._phase is _ABORTED:
                     return
@@ -411,33 +314,33 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except (KafkaDecodeError, DisconnectError) as error:
             self.refuse(str(error))
             return
-        held_before, self._held = self._held, self._frames.keep()
-        if held_before or self._held:
+        held_before, held = self._memory.arriving, self._frames.keep()
+        if held_before or held:
             if self._phase is not _DRAINING:
-                self._low_watermark.expect(self._frames.missing_bytes)
-            self._count(self._held - held_before, self._held - held_before)
-        if not self._held:
+                self._reader.low_watermark.expect(self._frames.missing_bytes)
+            self._memory.count(held - held_before, held - held_before)
+        if not held:
             self._shared.memory.arrived(self)
-        self.check_room()
+        self.update_reading()
 
     def _may_take(self) -> bool:
-        if self._is_in_line:
+        if self._awaits_loop_time:
             return False
         if not self._running and not self._waiting:
             return True
-        shared, owner = self._shared, self._owner
-        is_full = shared.memory.used > shared.memory.limit if owner is None else not shared.stalled.has_room(owner)
+        pool, memory = self._shared.memory, self._memory
+        is_full = not memory.has_budget if memory.is_stalled else pool.used > pool.limit
         # A request that arrives in pieces is always taken, or the next piece would find no buffer.
         return len(self._waiting) < MAX_WAITING and not self.is_stranger and not (is_full and self._frames.is_behind)
 
-    def _on_turn(self) -> None:
-        self._is_in_line = False
+    def _on_loop_time(self) -> None:
+        self._awaits_loop_time = False
         self._proceed()
 
     def _take(self, frame: memoryview) -> bool:
-        """Parse and queue a request. Return False if the loop has no time for it now; `_on_turn` is called later."""
+        """Parse and queue a request. Return False if the loop has no time for it until `_on_loop_time`."""
         if not self._account.may_work():
-            self._account.wait(self._on_turn)
+            self._account.wait(self._on_loop_time)
             return False
         if not self._frames.has_headers:
             return self._take_unusual(frame)
@@ -465,7 +368,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if (parsed := self._parse_heavy(api, version, frame, at)) is None:
                 return False
             message, items = parsed
-        sent_s, weight = self._send_times.sent_s(self.used_s), size + ITEM_BYTES * (1 + items)
+        sent_s, weight = self._reader.sent_s(), size + ITEM_BYTES * (1 + items)
         self._enqueue(new(QueuedRequest, (api, version, correlation, message, client_id, size, sent_s, weight)))
         if is_borrowed and self._waiting:  # it has not begun after all, and other connections will use the buffer
             message, _ = api.request.read_within(self._shared.most_items, version, self._frames.lasting(frame), at)
@@ -479,7 +382,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self.is_stranger:
             raise KafkaDecodeError(f"{api.name} has more than {LIGHT_ITEMS} items before a login")
         if not heavy.has_room:
-            heavy.wait(self._on_turn)
+            heavy.wait(self._on_loop_time)
             return None
         try:
             message, items = api.request.read_within(max_items, version, frame, at)
@@ -492,19 +395,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _take_unusual(self, frame: memoryview) -> bool:
         """Take a bare token of SASL, or a request in a version that is not offered."""
         self._account.spend(REQUEST_US)
-        if self._frames.has_headers:
-            key, version, correlation = frames.header_of(frame)
-            if key != API_VERSIONS:
-                raise KafkaDecodeError(f"API {key} in version {version} is not offered")
-            request = QueuedRequest(APIS[API_VERSIONS], 0, correlation, None, "", len(frame))  # answered in version 0
-        else:
-            token, size, login = authentication.as_request(frame), len(frame), authentication.AUTHENTICATE
-            request = QueuedRequest(login, 0, None, token, self.info.client_id, size, 0.0, size + ITEM_BYTES)
-        self._enqueue(request)
+        self._enqueue(read_unusual(frame, self.info.client_id, has_header=self._frames.has_headers))
         return True
 
     def _enqueue(self, request: QueuedRequest) -> None:
-        self._count(request.weight)
+        self._memory.count(request.weight)
         self._waiting.append(request)
         self._begin_next()
         if self._waiting and self.info.on_next is not None:
@@ -515,9 +410,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
         `request` is None if it is not parsed yet and no quota can hold it back.
         """
-        if not self._may_write or self._pieces or self.info.is_held or self._pause is not None:
+        if not self._writer.may_write or self._writer.pieces or self.info.is_held or self._pause is not None:
             return False
-        if self._owner is not None and self._running and not self._shared.stalled.has_room(self._owner):
+        if self._memory.is_stalled and self._running and not self._memory.has_budget:
             return False
         if self._running and not (api.side_by_side and self._running[-1].request.api.side_by_side):
             return False
@@ -531,14 +426,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Continue after something that the connection waited for has happened."""
         self._begin_next()
         self._go_on()
-        if self._phase is _DRAINING and not self._running and not self._waiting and not self._is_in_line:
+        if self._phase is _DRAINING and not self._running and not self._waiting and not self._awaits_loop_time:
             self._end()
 
     def _begin_next(self) -> None:
         waiting = self._waiting
         while waiting and self._phase is not _CLOSED:
-            if self._phase is _DRAINING and not _is_unacknowledged(waiting[0]):
-                self._count(-waiting.popleft().weight)
+            if self._phase is _DRAINING and not is_unacknowledged(waiting[0]):
+                self._memory.count(-waiting.popleft().weight)
             elif self._may_begin(waiting[0].api, waiting[0].size, waiting[0]):
                 self._begin(waiting.popleft())
             else:
@@ -552,7 +447,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not self.info.may_wait:
             return request
         polls.hold(self, weight)
-        self._count(-weight)
+        self._memory.count(-weight)
         return request._replace(weight=0)
 
     def _begin(self, request: QueuedRequest) -> None:
@@ -580,8 +475,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         pending.future.add_done_callback(partial(self._answered, pending))
         if not permissions.caller.is_open and api.name not in NEVER_INTERRUPTED:
             self._watch(permissions.caller, pending.future)
-        if shared.stalled.is_active and self._owner is None and not pending.future.done():
-            self._step_aside(self._awaited_by(request))
+        if shared.stalled.is_active and not self._memory.is_stalled and not pending.future.done():
+            self._transfer(self._awaited_by(request))
 
     def _watch(self, caller: CallerPermissions, work: "asyncio.Future[Any]") -> None:
         """End the connection if the request loses a right. The client then connects again, and is refused as usual."""
@@ -616,17 +511,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         if self.info.rest_s > 0:
             self._pause, self.info.rest_s = self._loop.call_later(self.info.rest_s, self._resume), 0.0
-            self.check_room()
+            self.update_reading()
         self._deliver()
         if self._is_beyond_limit and self.info.identity is not None:
             self._check_share()
-        if self._bytes or not self._may_read or self._phase is _DRAINING:  # else nothing waits for this answer
-            self._proceed()
+        if self._memory.used or not self._reader.is_reading or self._phase is _DRAINING:
+            self._proceed()  # in any other case, nothing waits for this answer
 
     def _check_share(self) -> None:
-        """Close the connection if its user has no room. The login is answered, or clients would blame the password."""
+        """Close a connection beyond its user's share. The login is answered, or clients would blame the password."""
         self._is_beyond_limit = False
-        if problem := self._share_problem(self.user):
+        if problem := self._shared.share_problem(self, self.user):
             self._shared.complain(f"refused a Kafka client at {self.info.host}: {problem}")
             self.close()
 
@@ -636,28 +531,28 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self.info.identity is not None:
             self.is_stranger, self._frames.limit = False, MAX_FRAME_BYTES
             self._account.authenticated()
-            self._shared.memory.arriving += self._held
-            self._shared.memory.count(self._bytes)
+            self._memory.join_pool()
         elif self._stranger_requests < STRANGER_REQUESTS:
             self._frames.limit = authentication.largest_request(self.info)
         else:
             raise DisconnectError(f"it has sent {STRANGER_REQUESTS} requests without a login")
 
     def _deliver(self) -> None:
-        """Send the responses whose turn it is: at once, unless further ones may join them in this turn of the loop."""
-        running, is_send_scheduled = self._running, bool(self._unsent)
+        """Send the responses that are next: at once, unless others may join them in this iteration of the loop."""
+        running, writer = self._running, self._writer
+        is_send_scheduled = bool(writer.unsent)
         while running and running[0].buffers is not None:
             done = running.popleft()
-            self._unsent += done.buffers or ()
+            writer.unsent += done.buffers or ()
             if done.request.weight:
-                self._count(-done.request.weight)
+                self._memory.count(-done.request.weight)
             else:
                 self.info.limits.polls.hold(self, 0)
         # Send a large response now, so that the next request begins only if the client reads it.
-        if not self._bytes or sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
-            self._send()
-        elif self._unsent and not is_send_scheduled:
-            self._loop.call_soon(self._send)
+        if not self._memory.used or sum(map(len, writer.unsent)) > MAX_UNSENT_BYTES:
+            writer.send()
+        elif writer.unsent and not is_send_scheduled:
+            self._loop.call_soon(writer.send)
 
     def _written(self, request: QueuedRequest, message: Any) -> Sequence[Buffer]:
         """Encode a response, with a throttle time if the client is above a quota."""
@@ -665,56 +560,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # The table is empty if no quotas are set.
         if quotas.table() and (pause_s := throttling.pause_after(request, quotas, self.info)):
             message = throttling.with_pause(message, pause_s)
-        return _encoded(request, message)
+        return encoded(request, message)
 
     def _fail(self, request: QueuedRequest) -> None:
         """Log the current exception, and let the client look for another node."""
         _log.exception("unexpected error in %s of Kafka's protocol, version %d", request.api.name, request.version)
         self.abort()
-
-    def _send(self) -> None:
-        """Send what was answered in this turn of the loop.
-
-        TLS makes an encrypted copy of all that is written, at once. So it gets a piece at a time, and the others wait
-        here.
-        """
-        unsent, self._unsent = self._unsent, []
-        if unsent and self._phase is _OPEN:
-            if self._has_probed:
-                unsent[0], self._has_probed = unsent[0][1:], False
-            if self.info.is_encrypted:
-                self._pieces += _pieces(unsent)
-                self._write_pieces()
-            else:
-                self._transport.writelines(unsent)
-            if not self._may_write:
-                self._hold_responses(sum(map(len, unsent)))
-
-    def _write_pieces(self) -> None:
-        while self._pieces and self._may_write and not self._transport.is_closing():
-            self._transport.writelines(self._pieces.popleft())
-
-    def _hold_responses(self, size: int) -> None:
-        """Count responses that the socket has no room for."""
-        responses, blocked = self.info.limits.responses, self._shared.blocked
-        responses.hold(self, responses.held.get(self, 0) + size)
-        blocked[self], self._unread = None, self._unread_bytes()
-        while responses.used > MAX_RESPONSES_BYTES and len(blocked) > 1:
-            next(iter(blocked)).refuse("the memory for responses is full, and this client is the slowest to take them")
-
-    def _release_responses(self) -> None:
-        self.info.limits.responses.hold(self, 0)
-        self._shared.blocked.pop(self, None)
-
-    def _unread_bytes(self) -> int:
-        return self._transport.get_write_buffer_size() + PIECE_BYTES * len(self._pieces)
-
-    def unread_s(self, now_s: float) -> float:
-        """Return for how long the client has read none of its waiting responses, as sampled by calls of this method."""
-        if (unread := self._unread_bytes()) < self._unread:
-            self._unread, self._blocked_s = unread, now_s
-            self._shared.blocked[self] = self._shared.blocked.pop(self)
-        return now_s - self._blocked_s
 
     # ---- stalled partitions
 
@@ -728,73 +579,49 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if request.api.name == "Produce":
             yield from awaited_by(request.message, request.version, self._shared.services.image)
 
-    def review(self) -> None:
-        """Step aside while a request waits for a stalled partition, and come back afterwards."""
-        if self._owner is None:
-            if not self._step_aside(self.awaited()):
+    def on_check(self, stalled: set[Key]) -> None:
+        """Count among the stalled writes while a request waits for one of these partitions, and go on if it may."""
+        if not self._memory.is_stalled:
+            if not (self._running and self._transfer(filter(stalled.__contains__, self.awaited()))):
                 return
-        elif not any(map(self._shared.stalled.is_stalled, self.awaited())):
-            self._come_back()
+        elif stalled.isdisjoint(self.awaited()):
+            self._memory.join_pool()
+            self._admission.rejoin_limit()
         self._proceed()
 
-    def _step_aside(self, awaited: Iterator[Key]) -> bool:
-        """Step aside if one of these partitions is stalled, and there is room. Return whether it did."""
-        stalled, memory, identity = self._shared.stalled, self._shared.memory, self.info.identity
-        key = None if self.is_stranger else next(filter(stalled.is_stalled, awaited), None)
-        if key is None or not stalled.may_hold(owner := stalled.owner_of(identity.known_user if identity else "", key)):
+    def _transfer(self, partitions: Iterator[Key]) -> bool:
+        """Leave the shared limits if one of these partitions is stalled, and the budget allows. Return whether so."""
+        identity = self.info.identity
+        if not self._memory.transfer(partitions, identity.known_user if identity else ""):
             return False
-        self._owner = owner
-        stalled.add(self, owner, self._bytes)
-        memory.leave(self)
-        memory.arriving -= self._held
-        memory.count(-self._bytes)
-        self._admission.step_aside()
+        self._shared.memory.leave(self)
+        self._admission.leave_limit()
         return True
 
-    def _come_back(self) -> None:
-        self._owner = None
-        self._shared.stalled.leave(self)
-        self._shared.memory.arriving += self._held
-        self._shared.memory.count(self._bytes)
-        self._admission.come_back()
-
-    # ---- memory and flow control
-
-    def _count(self, size: int, arriving: int = 0) -> None:
-        """Add `size` bytes to the connection's and the pool's usage. `arriving` of them are not parsed yet."""
-        self._bytes += size
-        if self._owner is not None:
-            self._shared.stalled.add(self, self._owner, size)
-        elif not self.is_stranger:
-            if arriving:
-                self._shared.memory.arriving += arriving
-            self._shared.memory.count(size)
+    # ---- flow control
 
     def _go_on(self) -> None:
-        """Parse the requests that have already arrived, then resume reading if there is room."""
+        """Parse the requests that have already arrived, then resume reading if the limits allow."""
         if self._frames.is_behind and self._phase in (_OPEN, _DRAINING) and self._may_take():
             self._take_all()
         else:
-            self.check_room()
+            self.update_reading()
 
-    def check_room(self) -> None:
+    def update_reading(self) -> None:
         """Pause or resume reading, as the limits require."""
         if self._phase is _CLOSED or self._phase is _DRAINING or self.is_stranger:
             return
-        has_room = self._may_go_on()
-        if self._owner is not None:
-            has_room = has_room and self._shared.stalled.has_room(self._owner)
-        elif has_room and self._bytes:
-            has_room = self._shared.memory.may_read(self, has_unanswered=self._bytes > self._held)
+        may_read = self._may_go_on()
+        if self._memory.is_stalled:
+            may_read = may_read and self._memory.has_budget
+        elif may_read and self._memory.used:
+            may_read = self._shared.memory.may_read(self, has_unanswered=self._memory.used > self._memory.arriving)
         else:
-            self._shared.memory.step_out(self)
-        if has_room and not self._may_read:
-            self._may_read, self._resumed_s = True, self._loop.time()
-            self._transport.resume_reading()
-        elif not has_room and self._may_read:
-            self._may_read = False
-            self._send_times.stopped(self._loop.time())
-            self._transport.pause_reading()
+            self._shared.memory.dequeue(self)
+        if may_read and not self._reader.is_reading:
+            self._reader.resume()
+        elif not may_read and self._reader.is_reading:
+            self._reader.pause()
 
     @property
     def needed_bytes(self) -> int:
@@ -803,31 +630,25 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def is_slow(self) -> bool:
-        """Whether the arriving request will take more than SLOW_S, not counting the time when reading was paused."""
-        return self._arriving_s > max(STALLED_S, SLOW_S * self._frames.arrived_share)
+        """See `SocketReader.is_slow`."""
+        return self._reader.is_slow
 
     @property
     def is_overdue(self) -> bool:
-        """Whether the arriving request takes too long even for a node that has room."""
-        if not self._frames.arrived_bytes or not self._may_read:
-            return False
-        silent_s = self._silent_s(self._loop.time())
-        return max(silent_s, silent_s + self._arriving_s - self._frames.arrived_bytes / SLOWEST_BYTES_S) > ARRIVAL_S
+        """See `SocketReader.is_overdue`."""
+        return self._reader.is_overdue
 
     def stalled_s(self, now_s: float) -> float:
         """Return for how long the client has held memory and done nothing that would free it."""
-        if not self._may_write and self._bytes > SMALL_SHARE * self._shared.memory.limit:
-            return now_s - self._blocked_s
+        if not self._writer.may_write and self._memory.used > SMALL_SHARE * self._shared.memory.limit:
+            return now_s - self._writer.blocked_s
         oldest_request = self._running[0].request if self._running else None
         if oldest_request is not None and oldest_request.api.key in LONG_POLLS:
             # A fetch is answered early when another request queues up behind it; JoinGroup and SyncGroup are not.
             freed_soon = oldest_request.weight if oldest_request.api.key in FETCHES else 0
-            if self._bytes - freed_soon > LONG_POLL_BYTES:
-                return now_s - self.used_s
-        return self._silent_s(now_s) if self._held and self._may_read else 0.0
-
-    def _silent_s(self, now_s: float) -> float:
-        return now_s - max(self.used_s, self._resumed_s)
+            if self._memory.used - freed_soon > LONG_POLL_BYTES:
+                return now_s - self._reader.received_s
+        return self._reader.silent_s(now_s) if self._memory.arriving and self._reader.is_reading else 0.0
 
     def _may_go_on(self) -> bool:
         """Whether this connection's own limits let it read. A request that has begun must be able to arrive whole."""
@@ -835,32 +656,31 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return False
         # `is_paying`: a request began above its quota, and the client's delay for that has not passed yet.
         if self._throttle.is_active and (
-            self._throttle.is_paying or self._has_shed or self._waits_unacknowledged or self._bytes > THROTTLED_BYTES
+            self._throttle.is_paying
+            or self._has_shed
+            or self._waits_unacknowledged
+            or self._memory.used > THROTTLED_BYTES
         ):
             return False
-        # `_bytes` equals `_held` if no parsed request is unanswered.
-        return self._bytes == self._held or self._bytes <= self._shared.services.config.limits.produce_stream_bytes
+        memory = self._memory  # `used` equals `arriving` if no parsed request is unanswered
+        return memory.used == memory.arriving or memory.used <= self._shared.services.config.limits.produce_stream_bytes
 
     # ---- quotas
 
     @property
     def _waits_unacknowledged(self) -> bool:
         """Whether the throttled request has acks=0, so that its client counts it as sent and may disconnect."""
-        return self._throttle.is_waiting and bool(self._waiting) and _is_unacknowledged(self._waiting[0])
+        return self._throttle.is_waiting and bool(self._waiting) and is_unacknowledged(self._waiting[0])
 
     @property
     def throttled_bytes(self) -> int:
         """The memory of requests that wait for their client's quotas."""
-        return self._bytes if self._throttle.is_waiting else 0
+        return self._memory.used if self._throttle.is_waiting else 0
 
     @property
     def is_crowded(self) -> bool:
         """Whether requests that wait for their clients' quotas take half of the node's memory for requests."""
-        shared, half_limit = self._shared, self._shared.memory.limit // 2
-        return (
-            shared.memory.used > half_limit
-            and sum(one.throttled_bytes for one in shared.connections.values()) > half_limit
-        )
+        return self._shared.is_crowded
 
     def shed(self) -> bool:
         """Drop the waiting requests if the node `is_crowded`, and return whether it was.
@@ -871,14 +691,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return False
         self._has_shed = True
         while self._waiting:
-            self._count(-self._waiting.pop().weight)
-        self.check_room()
+            self._memory.count(-self._waiting.pop().weight)
+        self.update_reading()
         return True
 
     @property
     def has_answered(self) -> bool:
         """Whether the responses of all requests that have begun are sent."""
-        return not self._running and not self._unsent and not self._unread_bytes()
+        return not self._running and not self._writer.unsent and not self._writer.unread_bytes()
 
     def probe(self) -> None:
         """Find out whether the client has closed the connection, although its EOF would wait behind unread requests.
@@ -886,9 +706,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         If the client has closed its socket, any byte that is sent to it causes a reset. The response to the waiting
         Produce is shorter than 16 MiB, so the first byte of its size prefix is 0, and can be sent in advance.
         """
-        if not self._may_read and not self._has_probed and self.has_answered:
-            self._has_probed = True
-            self._transport.write(b"\0")
+        if not self._reader.is_reading and self.has_answered:
+            self._writer.send_first_byte()
 
     @property
     def is_reset(self) -> bool:
@@ -910,7 +729,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.abort()
 
     def _pass_on(self) -> None:
-        is_used = self.info.on_close or self._running or self._waiting or self in self._shared.blocked
+        is_used = self.info.on_close or self._running or self._waiting or self._writer in self._shared.blocked
         if is_used or self._phase is _DRAINING:
             self.refuse("it continued with gRPC")
             return
@@ -926,11 +745,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._shared.limits.sessions.hold(self.info.id, 0)
         self._shared.limits.polls.hold(self, 0)
         self._account.close()
-        self._count(-self._bytes, -self._held)
-        self._held = 0
-        if self._owner is not None:
-            self._owner = None
-            self._shared.stalled.leave(self)
+        self._memory.close()
+        self._writer.stop()
 
     @property
     def caller(self) -> MeteredCaller:
@@ -940,23 +756,21 @@ class KafkaConnection(asyncio.BufferedProtocol):
     @property
     def is_idle(self) -> bool:
         """Whether nothing is unanswered."""
-        return not self._running and not self._waiting and not self._unsent
+        return not self._running and not self._waiting and not self._writer.unsent
 
     def idle_s(self) -> float:
         """Return for how long the client has asked for nothing, or has not taken what it asked for."""
-        if not self._may_write:
-            return self._loop.time() - self._blocked_s
+        if not self._writer.may_write:
+            return self._loop.time() - self._writer.blocked_s
         if not self.is_idle or self._throttle.is_paying:
             return 0.0
-        return self._silent_s(self._loop.time())
+        return self._reader.silent_s(self._loop.time())
 
     def close(self) -> None:
         """Close the connection once the finished responses are sent. Abort it if that takes longer than CLOSE_S."""
         if self._transport.is_closing():
             return
-        self._send()
-        while self._pieces:
-            self._transport.writelines(self._pieces.popleft())
+        self._writer.flush()
         self._transport.close()
         self._loop.call_later(CLOSE_S, self._transport.abort)
 
@@ -967,40 +781,5 @@ class KafkaConnection(asyncio.BufferedProtocol):
         else:
             if self._phase is _OPEN:
                 self._phase = _ABORTED
-            self._release_responses()
+            self._writer.stop()
             self._transport.abort()
-
-
-def _is_unacknowledged(request: QueuedRequest) -> bool:
-    return request.api.key == throttling.PRODUCE and not request.message.acks
-
-
-def _pieces(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
-    """Yield the buffers in pieces of about PIECE_BYTES."""
-    piece: list[Buffer] = []
-    size = 0
-    for buffer in buffers:
-        for at in range(0, len(buffer), PIECE_BYTES):
-            part = memoryview(buffer)[at : at + PIECE_BYTES]
-            piece.append(part)
-            size += len(part)
-            if size >= PIECE_BYTES:
-                yield piece
-                piece, size = [], 0
-    yield piece
-
-
-def _encoded(request: QueuedRequest, message: Any) -> Sequence[Buffer]:
-    if message is None:
-        return ()
-    if request.correlation is None:
-        return authentication.as_token(message)
-    api, version = request.api, request.version
-    # The response of ApiVersions has the old header always: the client does not know yet what the node speaks.
-    flexible = version >= api.response.flexible and api.key != API_VERSIONS
-    out = frames.begin(request.correlation, flexible=flexible)
-    if isinstance(message, EncodedResponse):
-        out += message
-    else:
-        api.response.writers[version](out, message)
-    return frames.end(out)

@@ -9,7 +9,8 @@ from functools import partial
 from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.listener_view import ListenerView
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
-from penstock.node.listeners.kafka.server.connection import BASE_ITEMS, KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.server.connection import KafkaConnection
+from penstock.node.listeners.kafka.server.listener_state import BASE_ITEMS, KafkaListenerState
 from penstock.node.listeners.kafka.shared_limits import IDLE_S, SHORT_RESPONSE_BYTES
 from penstock.node.listeners.kafka.stuck_producers import departures, is_stuck
 from penstock.node.network.budget import NodeBudget
@@ -44,7 +45,7 @@ class KafkaListener:
         self._tls = tls
         self._grpc = services.config.client_listen
         self._proxy = GrpcProxy()
-        self._shared = KafkaListenerState(services, self._pass_on, budget)
+        self._shared = KafkaListenerState[KafkaConnection](services, self._pass_on, budget)
         self._ports: list[ListeningPort] = []
         self._idle: asyncio.Task[None] | None = None
         services.view.subscribe(departures(services).on_image)
@@ -107,7 +108,7 @@ class KafkaListener:
             self._shared.most_items = BASE_ITEMS + sum(1 + len(topic.partitions) for topic in topics)
 
 
-def close_idle(shared: KafkaListenerState) -> None:
+def close_idle(shared: KafkaListenerState[KafkaConnection]) -> None:
     """Close the connections that are idle, or whose request takes too long to arrive."""
     for connection in list(shared.connections.values()):
         if connection.idle_s() > IDLE_S:
@@ -116,14 +117,15 @@ def close_idle(shared: KafkaListenerState) -> None:
             connection.refuse("it has begun a request, and sends the rest too slowly")
 
 
-def close_unread(shared: KafkaListenerState, now_s: float) -> None:
+def close_unread(shared: KafkaListenerState[KafkaConnection], now_s: float) -> None:
     """End the connections that take none of their responses while the memory for responses is short."""
-    for connection in list(shared.blocked):
-        if connection.unread_s(now_s) > STALLED_S and shared.limits.responses.used > SHORT_RESPONSE_BYTES:
-            connection.refuse(f"the memory for responses is short, and this client has taken none for {STALLED_S:g} s")
+    for writer in list(shared.blocked):
+        if writer.unread_s(now_s) > STALLED_S and shared.limits.responses.used > SHORT_RESPONSE_BYTES:
+            problem = f"the memory for responses is short, and this client has taken none for {STALLED_S:g} s"
+            writer.connection.refuse(problem)
 
 
-def close_stuck(shared: KafkaListenerState) -> None:
+def close_stuck(shared: KafkaListenerState[KafkaConnection]) -> None:
     """Disconnect producers that wait for a former group coordinator, so that they look for the current one."""
     image = shared.services.image
     for connection in list(shared.connections.values()):
@@ -131,7 +133,7 @@ def close_stuck(shared: KafkaListenerState) -> None:
             connection.close()
 
 
-def close_stalled(shared: KafkaListenerState, now_s: float) -> None:
+def close_stalled(shared: KafkaListenerState[KafkaConnection], now_s: float) -> None:
     """While the memory for requests is full, close the stalled connections that block others (ADR 45)."""
     if not shared.memory.is_full:
         return

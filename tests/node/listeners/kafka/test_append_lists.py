@@ -19,7 +19,8 @@ from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from penstock.node.listeners.kafka.records import produce
 from penstock.node.listeners.kafka.records.produce import _DelayedProduce
-from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.server.connection import KafkaConnection
+from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
 from penstock.node.listeners.kafka.wire import WriteBuffer
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.process.clock import wall_ms

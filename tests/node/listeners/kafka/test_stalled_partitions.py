@@ -5,7 +5,7 @@ import random
 import pytest
 
 from penstock.node.network import stalled_writes
-from penstock.node.network.stalled_writes import REPLICAS_CHECKS
+from penstock.node.network.stall_detector import REPLICAS_CHECKS
 from tests.node.listeners.kafka.test_append_lists import NEVER_S, Node, Producer, turns
 
 pytestmark = pytest.mark.long
@@ -33,9 +33,9 @@ class BufferedProducer(PausableProducer):
 
     def arrive(self, most):
         if self.is_read and self.unread:
-            room = len(self._connection.get_buffer(-1))
-            assert room, "the event loop would close the connection"
-            size = min(most, room)
+            space = len(self._connection.get_buffer(-1))
+            assert space, "the event loop would close the connection"
+            size = min(most, space)
             piece, self.unread = self.unread[:size], self.unread[size:]
             super().put(piece)
 
@@ -46,18 +46,18 @@ async def node(monkeypatch):
     monkeypatch.setattr(stalled_writes, "CHECK_S", NEVER_S)
     node = Node()
     node.stalled, node.in_flight = node.shared.stalled, node.shared.services.in_flight
-    node.stalled.limit, node.stalled._look_up = 100_000, node.shared.services.locator.state_of
+    node.stalled.budget.limit, node.stalled._look_up = 100_000, node.shared.services.locator.state_of
     node.first = PausableProducer(node).send(VALUE)
     for _ in range(REPLICAS_CHECKS + 1):
         assert min(node.shared.memory.used, node.in_flight.used) > len(VALUE)
         node.stalled.check()
     yield node
     assert (node.shared.memory.used, node.shared.memory.arriving, node.in_flight.used) == (0, 0, 0)
-    assert (node.stalled.used, node.stalled.held) == (0, {})
+    assert (node.stalled.budget.used, node.stalled.budget.charges) == (0, {})
     node.stalled.close()
 
 
-async def test_a_connection_is_read_until_the_room_is_full_and_again_when_the_follower_is_back(node):
+async def test_a_connection_is_read_until_the_budget_is_full_and_again_when_the_follower_is_back(node):
     producer = node.first
     while producer.is_read:
         producer.send(VALUE)
@@ -70,10 +70,10 @@ async def test_a_connection_is_read_until_the_room_is_full_and_again_when_the_fo
     assert [(answer.error_code, answer.base_offset) for answer in producer.answers] == [(0, n) for n in range(5)]
 
 
-async def test_connections_that_the_room_cannot_hold_wait_in_the_usual_limits(node):
+async def test_connections_that_the_budget_cannot_hold_wait_in_the_usual_limits(node):
     producers = [node.first, *(PausableProducer(node).send(VALUE) for _ in range(9))]
     await turns()
-    assert node.stalled.used < 2 * node.stalled.limit
+    assert node.stalled.budget.used < 2 * node.stalled.budget.limit
     assert min(node.shared.memory.used, node.in_flight.used) > len(VALUE)
     for _ in range(2):
         await node.replicate()
@@ -84,7 +84,7 @@ async def test_connections_that_the_room_cannot_hold_wait_in_the_usual_limits(no
 @pytest.mark.parametrize("pieces", [(10**6,), (3, 5_000, 15_000, 10**6)], ids=["whole", "cut"])
 @pytest.mark.parametrize("seed", range(5))
 async def test_each_batch_of_a_held_connection_is_appended_once_and_in_order(node, seed, pieces):
-    """All connections receive into one buffer, and each can fill the room while another's request arrives."""
+    """All connections receive into one buffer, and each can fill the budget while another's request arrives."""
     chance, producers = random.Random(seed), [BufferedProducer(node) for _ in range(3)]
     for _ in range(300):
         producer = chance.choice(producers)

@@ -17,8 +17,9 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network import in_flight_limit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
-from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD, MULTIPLEXED_BYTES
+from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler, LeaderForwardService
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.protocol.address import Address
@@ -165,11 +166,15 @@ async def test_a_node_holds_only_so_many_bytes_until_they_are_answered(
     await publish(leader)
 
 
-async def test_what_others_pass_on_has_room_of_its_own(leader: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def forward_service(publisher):
+    return LeaderForwardService(ForwardedBatchHandler(publisher._locator, publisher, NodeLimits()), reads=None)
+
+
+async def test_what_others_pass_on_has_a_limit_of_its_own(leader: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else two nodes that are full of calls for each other would stand still."""
     monkeypatch.setattr(in_flight_limit, "PATIENCE_S", 0)
     leader.publisher.unanswered.add(NodeLimits().produce_node_bytes + 1)
-    service = LeaderForwardService(leader.publisher, reads=None)  # type: ignore[arg-type]  # it reads nothing
+    service = forward_service(leader.publisher)
     records = pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=b"v")])
     context = SimpleNamespace(time_remaining=lambda: 60.0)
     with pytest.raises(PenstockError) as caught:
@@ -234,7 +239,7 @@ async def test_calls_of_own_clients_and_of_other_nodes_share_a_batch() -> None:
     replicas = SimpleNamespace(find=lambda key: partition)
     locator = lone_locator(HERE, SimpleNamespace(image=image), replicas, lambda: True)
     leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, forwarder_over(to_nobody), NodeLimits()))
-    service = LeaderForwardService(leader.publisher, reads=None)  # type: ignore[arg-type]  # it reads nothing
+    service = forward_service(leader.publisher)
     records = pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=b"v")] * 2)
     passed_on = forward.ForwardPublishRequest(publish=records, topic_id=TOPIC)
     context = SimpleNamespace(time_remaining=lambda: 60.0)

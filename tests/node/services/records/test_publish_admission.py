@@ -426,19 +426,23 @@ async def test_calls_without_a_leader_leave_grpcs_memory_and_large_ones_stay_unr
 ):
     monkeypatch.setattr(in_flight_limit, "PATIENCE_S", 3_600)
     monkeypatch.setattr(budgeted_call, "HELD_BACK_S", 3_600)
-    stalled, topic, value = node.publisher.unanswered.stalled, IMAGE.topics[b"b" * 16], bytes(100_000)
-    stalled.limit, node.high_watermark, node.memory.ordinary.limit = 250_000, 0, 1
+    budget, topic, value = node.publisher.unanswered.stalled.budget, IMAGE.topics[b"b" * 16], bytes(100_000)
+    budget.limit, node.high_watermark, node.memory.ordinary.limit = 250_000, 0, 1
     leaderless = replace(topic, partitions=(replace(LED[0], leader=-1),))
     node.image = replace(IMAGE, topics={**IMAGE.topics, topic.topic_id: leaderless})
     calls = [node.call(value, "b") for _ in range(12)]
-    await until(lambda: len(node.server.handlers) == 12 and node.memory.held_back, what="the room is full")
+    await until(lambda: len(node.server.handlers) == 12 and node.memory.held_back, what="the budget is full")
     await node.call(value, "a")
-    assert (len(node.memory.aside), len(stalled.held), node.publisher.unanswered.used) == (4, 3, 0)
-    stalled.limit += 100_000  # the one that waits gets in, the next one waits, and the others stay unread
-    await until(lambda: len(node.memory.aside) >= 5, what="one more call is read")
+    assert (len(node.memory.stalled_calls), budget.used // len(value), node.publisher.unanswered.used) == (4, 3, 0)
+    budget.limit += 100_000  # the one that waits gets in, the next one waits, and the others stay unread
+    await until(lambda: len(node.memory.stalled_calls) >= 5, what="one more call is read")
     await node.call(value, "a")
-    assert (len(node.memory.aside), len(stalled.held), any(call.done() for call in calls)) == (5, 4, False)
+    assert (len(node.memory.stalled_calls), budget.used // len(value), any(call.done() for call in calls)) == (
+        5,
+        4,
+        False,
+    )
     node.image = IMAGE
     await asyncio.gather(*calls)
-    await until(lambda: not node.memory.aside, what="the calls have ended")
-    assert (len(node.log), stalled.used, node.memory.held_back) == (15, 0, {})
+    await until(lambda: not node.memory.stalled_calls, what="the calls have ended")
+    assert (len(node.log), budget.used, node.memory.held_back) == (15, 0, {})

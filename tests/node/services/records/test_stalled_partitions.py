@@ -13,16 +13,18 @@ from penstock.internal.v1 import forward_pb2
 from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.network import stalled_writes
+from penstock.node.network import stall_budget
 from penstock.node.partitions import AppendResult
 from penstock.node.process.clock import loop_s
-from penstock.node.services.records import publish
+from penstock.node.services.records import publish_calls
 from penstock.node.services.records.producer_service import (
     ProduceRequestBatch,
     ProduceStreamHandler,
     ProduceStreamRequest,
 )
-from penstock.node.services.records.publish import CALL_BYTES, PublishHandler
+from penstock.node.services.records.publish import PublishHandler
+from penstock.node.services.records.publish_calls import CALL_BYTES
+from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keys import partition_of
@@ -72,6 +74,7 @@ class Node:
         self.locator = lone_locator(1, self, SimpleNamespace(find=self.log), lambda: True)
         self.forwarder = forwarder_over(self._channel_to)
         self.publisher = PublishHandler(1, self.locator, self.forwarder, self.limits)
+        self.forwarded = ForwardedBatchHandler(self.locator, self.publisher, self.limits)
         self.limit, self.epoch = self.publisher.unanswered, 0
         self.change(**topics)
 
@@ -129,8 +132,9 @@ class Node:
         for call in calls:
             call.cancel()
         await asyncio.wait(calls)
-        for limit in (self.limit, self.publisher.passed_on):
-            assert (limit.used, limit.stalled.used, limit.stalled.held) == (0, 0, {})
+        for limit in (self.limit, self.forwarded.unanswered):
+            assert (limit.used, limit.stalled.budget.used, limit.stalled.budget.charges) == (0, 0, {})
+            assert (limit.stalled.budget.memory_used, limit.stalled._queue) == (0, {})
         await asyncio.sleep(1)
         assert not self.limit.stalled.is_watching
 
@@ -141,7 +145,7 @@ def test_many_stalled_topics_of_a_team_leave_the_whole_limit_to_others(trouble):
         node = Node(shop=[HEALTHY], **{f"ads{number}": [trouble] * 5 for number in range(20)})
         calls = await node.paced(100, 0.1, lambda n: node.publish(f"ads{n % 20}", user="ads", partition=n // 20))
         assert node.limit.used == 0
-        assert LIMIT <= node.limit.stalled.used <= LIMIT + SIZE + 100
+        assert LIMIT <= node.limit.stalled.budget.used <= LIMIT + SIZE + 100
         assert {call.result() for call in calls if call.done()} == {Reason.OVERLOADED}
         assert await node.seconds_for([node.publish("shop", user="ads") for _ in range(LIMIT // SIZE)]) < 0.01
         await node.end(calls)
@@ -149,22 +153,22 @@ def test_many_stalled_topics_of_a_team_leave_the_whole_limit_to_others(trouble):
     in_virtual_time(run())
 
 
-def test_owners_without_number_get_twice_the_limit():
+def test_tenants_without_number_get_twice_the_limit():
     async def run():
         node = Node(ads=[LEADERLESS])
         calls = await node.paced(100, 0.1, lambda number: node.publish("ads", user=f"user{number}"))
         assert node.limit.used == 0
-        assert 2 * LIMIT <= node.limit.stalled.used <= 2 * LIMIT + SIZE + 100
+        assert 2 * LIMIT <= node.limit.stalled.budget.used <= 2 * LIMIT + SIZE + 100
         await node.end(calls)
 
     in_virtual_time(run())
 
 
-def test_calls_beyond_the_room_wait_for_an_election():
+def test_calls_beyond_the_budget_wait_for_an_election():
     async def run():
         node = Node(shop=[LEADERLESS])
         calls = await node.paced(27, 0.15, lambda _: node.publish("shop"))
-        assert node.limit.stalled.used >= LIMIT
+        assert node.limit.stalled.budget.used >= LIMIT
         node.change(shop=[HEALTHY])
         assert await node.seconds_for(calls) < 0.5
         await node.end(calls)
@@ -172,7 +176,7 @@ def test_calls_beyond_the_room_wait_for_an_election():
     in_virtual_time(run())
 
 
-def test_a_team_outlasts_its_election_although_another_has_filled_the_room():
+def test_a_team_outlasts_its_election_although_another_has_filled_the_budget():
     async def run():
         node = Node(**{"ads.a": [LEADERLESS], "shop.a": [LEADERLESS]})
         calls = await node.paced(40, 0.1, lambda _: node.publish("ads.a"))
@@ -210,8 +214,8 @@ def test_a_burst_of_several_times_the_limit_outlasts_a_short_stall():
     in_virtual_time(run())
 
 
-def test_calls_that_fit_the_limit_are_not_refused_because_the_room_grows_slowly(monkeypatch):
-    monkeypatch.setattr(stalled_writes, "GROWTH_BYTES", 1_000)
+def test_calls_that_fit_the_limit_are_not_refused_because_the_budget_grows_slowly(monkeypatch):
+    monkeypatch.setattr(stall_budget, "RAMP_BYTES", 1_000)
 
     async def run():
         node = Node(shop=[LEADERLESS])
@@ -225,8 +229,8 @@ def test_calls_that_fit_the_limit_are_not_refused_because_the_room_grows_slowly(
     in_virtual_time(run())
 
 
-def test_a_team_has_its_share_of_the_line_although_another_keeps_it_full(monkeypatch):
-    monkeypatch.setattr(publish, "LEAST_REQUEST_BYTES", LIMIT)
+def test_a_team_has_its_share_of_the_queue_although_another_keeps_it_full(monkeypatch):
+    monkeypatch.setattr(publish_calls, "LEAST_REQUEST_BYTES", LIMIT)
 
     async def run():
         node = Node(**{"ads.a": [LEADERLESS], "shop.a": [LEADERLESS]})
@@ -240,15 +244,15 @@ def test_a_team_has_its_share_of_the_line_although_another_keeps_it_full(monkeyp
     in_virtual_time(run())
 
 
-@pytest.mark.parametrize(("owners", "times"), [(1, 4), (100, 6)])
-def test_the_memory_of_waiting_calls_is_limited_and_comes_back(monkeypatch, owners, times):
-    monkeypatch.setattr(publish, "LEAST_REQUEST_BYTES", LIMIT)
+@pytest.mark.parametrize(("tenants", "times"), [(1, 4), (100, 6)])
+def test_the_memory_of_waiting_calls_is_limited_and_comes_back(monkeypatch, tenants, times):
+    monkeypatch.setattr(publish_calls, "LEAST_REQUEST_BYTES", LIMIT)
 
     async def run():
         node = Node(ads=[LEADERLESS])
         for _ in range(2):
             first = await node.paced(1, 1, lambda _: node.publish("ads"))
-            calls = await node.paced(100, 0.01, lambda number: node.publish("ads", user=f"user{number % owners}"))
+            calls = await node.paced(100, 0.01, lambda number: node.publish("ads", user=f"user{number % tenants}"))
             waiting = first + [call for call in calls if not call.done()]
             assert len(waiting) == 1 + times * LIMIT // (SIZE + CALL_BYTES)
             node.change(ads=[HEALTHY])
@@ -292,7 +296,7 @@ def test_forwarded_batches_for_a_hanging_follower_leave_the_limit_to_others():
         async def forwarded(topic):
             publish, answer = pb.PublishRequest(records=[{"value": bytes(60_000)}]), asyncio.Future()
             data = forward_pb2.ForwardPublishRequest(publish=publish, topic_id=id_of(topic)).SerializeToString()
-            stop = node.publisher.start_forwarded(data, 30, answer.set_result)
+            stop = node.forwarded.start_forwarded(data, 30, answer.set_result)
             try:
                 return await answer
             except asyncio.CancelledError:
@@ -300,7 +304,7 @@ def test_forwarded_batches_for_a_hanging_follower_leave_the_limit_to_others():
                 await asyncio.sleep(0.001)
 
         calls = await node.paced(60, 0.1, lambda _: asyncio.create_task(forwarded("ads")))
-        assert node.publisher.passed_on.used == 0
+        assert node.forwarded.unanswered.used == 0
         assert isinstance(await asyncio.wait_for(forwarded("shop"), 0.01), bytes)
         await node.end(calls)
 
@@ -309,13 +313,14 @@ def test_forwarded_batches_for_a_hanging_follower_leave_the_limit_to_others():
 
 class Stream:
     def __init__(self, node):
-        self.requests, self.results = asyncio.Queue(), []
+        self.requests, self.results, self.responses = asyncio.Queue(), [], 0
         context = SimpleNamespace(read=self.requests.get, write=self._write)
         handler = ProduceStreamHandler(context, node.locator, node.limit, node.limits, UNLIMITED.meter("", ""))
         handler._append = lambda _, item, done: node.log((item.topic_id, 0)).append_batch(None, done)
-        self.task = asyncio.create_task(handler.run())
+        self.handler, self.task = handler, asyncio.create_task(handler.run())
 
     async def _write(self, data):
+        self.responses += 1
         self.results += [result.HasField("appended") for result in pb.ProduceResponse.FromString(data).results]
 
     def send(self, topic):
@@ -331,7 +336,7 @@ def test_streams_for_a_hanging_follower_are_held_back_and_lose_nothing():
         assert mixed.results == [True] * 5
         await node.paced(50, 0.1, lambda number: streams[number % 10].send("ads"))
         assert node.limit.used == 0
-        assert LIMIT <= node.limit.stalled.used <= LIMIT + SIZE
+        assert LIMIT <= node.limit.stalled.budget.used <= LIMIT + SIZE
         assert await node.seconds_for([node.publish("shop") for _ in range(LIMIT // SIZE)]) < 0.01
         node.change(ads=[HEALTHY])
         while node.logs[id_of("ads"), 0].waiting:
@@ -340,6 +345,68 @@ def test_streams_for_a_hanging_follower_are_held_back_and_lose_nothing():
         assert [stream.results for stream in streams] == [[True] * 5] * 10
         await node.end([stream.task for stream in (mixed, *streams)])
         assert len(node.limit.stalled.senders) == 1
+
+    in_virtual_time(run())
+
+
+def test_streams_and_calls_get_the_budget_in_the_order_in_which_they_came():
+    async def run():
+        node = Node(ads=[HANGING])
+        first = await node.paced(15, 0.1, lambda _: node.publish("ads"))
+        waiting, streams = node.logs[id_of("ads"), 0].waiting, [Stream(node), Stream(node)]
+        await node.paced(1, 0.01, lambda _: streams[0].send("ads"))
+        calls = await node.paced(1, 0.01, lambda _: node.publish("ads"))
+        await node.paced(1, 1.5, lambda _: streams[1].send("ads"))
+        assert [stream.results for stream in streams] == [[], []]
+        assert [stream.responses for stream in streams] == [1, 1], "the clients hear that the node is alive"
+        for call, sizes in zip(first, ([1, 0], [1, 0], [1, 1]), strict=False):
+            count = len(waiting)
+            call.cancel()
+            await asyncio.sleep(0.3)
+            assert len(waiting) == count + 1
+            assert [len(stream.handler._in_flight) for stream in streams] == sizes
+        while waiting:
+            node.logs[id_of("ads"), 0].commit()
+        await node.end([*first, *calls, *(stream.task for stream in streams)])
+
+    in_virtual_time(run())
+
+
+def test_a_stream_that_ends_while_it_waits_for_the_budget_leaves_nothing_behind():
+    async def run():
+        node = Node(ads=[HANGING])
+        calls, stream = await node.paced(15, 0.1, lambda _: node.publish("ads")), Stream(node)
+        await node.paced(1, 1, lambda _: stream.send("ads"))
+        assert stream.handler in node.limit.stalled._queue
+        await node.end([*calls, stream.task])
+
+    in_virtual_time(run())
+
+
+def test_a_queued_call_whose_partition_recovers_in_a_full_node_is_refused_and_leaves_nothing_behind():
+    async def run():
+        node = Node(shop=[LEADERLESS])
+        calls = await node.paced(16, 0.1, lambda _: node.publish("shop"))
+        node.limit.add(LIMIT + 1)
+        node.change(shop=[HEALTHY])
+        assert await asyncio.gather(*calls) == [0] * 15 + [Reason.OVERLOADED]
+        node.limit.release(LIMIT + 1)
+        await node.end(calls)
+
+    in_virtual_time(run())
+
+
+def test_a_forwarded_batch_stops_waiting_for_the_budget_when_this_node_is_not_the_leader_any_more():
+    async def run():
+        node, records = Node(ads=[HANGING]), pb.PublishRequest(records=[{"value": bytes(SIZE)}])
+        request = forward_pb2.ForwardPublishRequest(publish=records, topic_id=id_of("ads"))
+        calls = await node.paced(16, 0.1, lambda _: asyncio.create_task(node.forwarded.append_here(request, None)))
+        assert not calls[-1].done()
+        node.change(ads=[FROZEN])
+        with pytest.raises(PenstockError) as caught:
+            await asyncio.wait_for(calls[-1], 0.3)
+        assert caught.value.reason is Reason.NOT_LEADER
+        await node.end(calls)
 
     in_virtual_time(run())
 

@@ -16,8 +16,9 @@ from penstock.node.listeners.kafka.api import DisconnectError, EncodedResponse, 
 from penstock.node.listeners.kafka.messages.heartbeat import HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, HeartbeatResponse
 from penstock.node.listeners.kafka.server import connection, listener
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
-from penstock.node.listeners.kafka.server.connection import MAX_WAITING, KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.server.connection import MAX_WAITING, KafkaConnection
 from penstock.node.listeners.kafka.server.frames import FIRST_PIECE_BYTES
+from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
 from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit
 from penstock.node.process.counters import NodeCounters
@@ -331,7 +332,7 @@ async def test_a_client_with_tls_that_takes_no_responses_is_paused_as_soon(serve
     port = listener.sockets[0].getsockname()[1]
     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=authority.context(), limit=1)
     writer.write(b"".join(request(12, "a", number) for number in range(10)))
-    await spin_until(lambda: any(not one._may_write for one in server.shared.connections.values()))
+    await spin_until(lambda: any(not one._writer.may_write for one in server.shared.connections.values()))
     assert server.begun == [""]
     listener.close()
     writer.transport.abort()
@@ -347,7 +348,7 @@ async def test_a_client_that_takes_no_responses_is_paused_and_dropped(server, mo
     _, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1)
     writer.write(b"".join(request(12, "a", number) for number in range(50)))
     connections = server.shared.connections
-    await spin_until(lambda: connections and not next(iter(connections.values()))._may_write)
+    await spin_until(lambda: connections and not next(iter(connections.values()))._writer.may_write)
     assert len(server.begun) < 5  # most of it is in the buffers of the operating system
     listener.close_idle(server.shared)
     assert len(connections) == 1
@@ -385,11 +386,11 @@ class Crowd:
         _, self.writers[name] = await asyncio.open_connection("127.0.0.1", self.server.port)
         self.writers[name].write(large(name)[part])
         number = len(self.writers)
-        await spin_until(lambda: number in shared.connections and shared.connections[number]._bytes)
+        await spin_until(lambda: number in shared.connections and shared.connections[number]._memory.used)
         self.connections[name] = shared.connections[number]
 
     def reading(self) -> str:
-        return "".join(name for name, connection in self.connections.items() if connection._may_read)
+        return "".join(name for name, connection in self.connections.items() if connection._reader.is_reading)
 
     async def has_begun(self, names: str) -> None:
         await spin_until(lambda: "".join(name[0] for name in self.server.begun) == names)
@@ -451,12 +452,12 @@ async def test_only_a_client_that_others_wait_for_is_dropped_soon(crowd):
 async def sends_on(crowd: Crowd, name: str, share: float, after_s: float) -> None:
     """Let so much of a request, whose head was sent, have arrived after this time. The client is not silent then."""
     connection, end = crowd.connections[name], int(share * len(large(name)))
-    connection._low_watermark.expect(0)
-    connection.used_s -= after_s
-    connection._resumed_s -= after_s
+    connection._reader.low_watermark.expect(0)
+    connection._reader.received_s -= after_s
+    connection._reader._resumed_s -= after_s
     await crowd.sends(name, slice(HEAD.stop, end))
     await spin_until(lambda: connection._frames.missing_bytes == len(large(name)) - end)
-    connection.used_s += 100 * STALLED_S
+    connection._reader.received_s += 100 * STALLED_S
 
 
 async def test_a_client_that_trickles_while_others_wait_is_dropped(crowd):
@@ -474,7 +475,7 @@ async def test_a_client_that_sends_steadily_while_others_wait_is_not_dropped(cro
 
 async def test_the_time_in_line_does_not_make_a_request_slow(crowd):
     waiting = crowd.connections["c"]
-    waiting.used_s -= 100 * STALLED_S
+    waiting._reader.received_s -= 100 * STALLED_S
     crowd.connections["b"].abort()
     await spin_until(lambda: crowd.reading().endswith("c"))
     await sends_on(crowd, "c", 0.1, 0.0)
@@ -485,17 +486,17 @@ async def test_the_time_in_line_does_not_make_a_request_slow(crowd):
 async def test_a_client_that_has_its_answer_waits_for_nothing(crowd, monkeypatch):
     memory, answered = crowd.server.shared.memory, crowd.connections["a"]
     monkeypatch.setattr(memory, "limit", 1)
-    assert answered in memory._line
+    assert answered in memory._queue
     crowd.server.gates[crowd.server.begun[0]].set_result(0)
     await spin_until(lambda: answered.is_idle)
-    assert answered not in memory._line
+    assert answered not in memory._queue
 
 
 async def test_a_request_that_needs_no_more_memory_waits_for_nobody(crowd):
     _, writer = await asyncio.open_connection("127.0.0.1", crowd.server.port)
     crowd.writers["e"], connections = writer, crowd.server.shared.connections
     writer.write(request(12, "e")[:10])
-    await spin_until(lambda: 5 in connections and connections[5]._bytes)
+    await spin_until(lambda: 5 in connections and connections[5]._memory.used)
     writer.write(request(12, "e")[10:])
     await crowd.has_begun("ae")
 
@@ -522,7 +523,7 @@ async def test_a_client_that_fills_the_node_and_takes_no_responses_is_dropped_so
     connections, server.shared.memory.limit = server.shared.connections, 100
     _, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1)
     writer.write(b"".join(request(12, "a", number) for number in range(50)))
-    await spin_until(lambda: connections and not next(iter(connections.values()))._may_write)
+    await spin_until(lambda: connections and not next(iter(connections.values()))._writer.may_write)
     passes(server, STALLED_S + 1)
     await spin_until(lambda: not connections)
     writer.close()

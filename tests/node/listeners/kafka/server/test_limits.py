@@ -13,7 +13,9 @@ from penstock.node.listeners.kafka.messages.fetch import PartitionData
 from penstock.node.listeners.kafka.records import fetch
 from penstock.node.listeners.kafka.server import connection, frames, listener
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
-from penstock.node.listeners.kafka.server.connection import ARRIVAL_S, BASE_ITEMS, STRANGER_REQUESTS
+from penstock.node.listeners.kafka.server.connection import STRANGER_REQUESTS
+from penstock.node.listeners.kafka.server.listener_state import BASE_ITEMS
+from penstock.node.listeners.kafka.server.reading import ARRIVAL_S
 from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.listeners.kafka.shared_limits import LIGHT_ITEMS
 from penstock.node.network import budget
@@ -118,7 +120,7 @@ async def test_a_request_waits_unparsed_for_a_turn_with_room_and_outlasts_its_co
     monkeypatch.setitem(connection.APIS, 0, APIS[0]._replace(handle=handle))
     async with sent(server, written("Produce", 3, acks=0) * 3) as client:
         await spin_until(lambda: turn.line)
-        assert (begun, client.served._may_read) == ([], False)
+        assert (begun, client.served._reader.is_reading) == ([], False)
         client.served._transport.abort()
         await spin_until(lambda: client.served._phase is connection._DRAINING)
         turn._renew()
@@ -154,10 +156,10 @@ async def test_a_request_with_too_many_items_ends_the_connection(server):
 async def test_a_request_must_arrive_at_some_pace(server, arriving_s, silent_s, ends):
     async with sent(server, produce("t", [bytes(1 << 20)])[:100]) as client:
         served = client.served
-        await spin_until(lambda: served._held)
-        served._frames._filled, served._arriving_s = 300 << 10, arriving_s
-        served.used_s -= silent_s
-        served._resumed_s = served.used_s
+        await spin_until(lambda: served._memory.arriving)
+        served._frames._filled, served._reader._arriving_s = 300 << 10, arriving_s
+        served._reader.received_s -= silent_s
+        served._reader._resumed_s = served._reader.received_s
         listener.close_idle(server.shared)
         assert served._phase is (connection._ABORTED if ends else connection._OPEN)
 
@@ -174,7 +176,7 @@ def talkative(server: Server, monkeypatch) -> Server:
 
 
 async def test_unread_responses_have_a_sum(talkative, monkeypatch):
-    monkeypatch.setattr(connection, "MAX_RESPONSES_BYTES", 48 << 20)
+    monkeypatch.setattr("penstock.node.listeners.kafka.server.responses.MAX_RESPONSES_BYTES", 48 << 20)
     responses = talkative.shared.limits.responses
     async with sent(talkative, request(12, "a")) as first:
         await spin_until(lambda: responses.used)
@@ -190,7 +192,7 @@ async def test_when_memory_for_responses_is_short_only_who_takes_nothing_is_drop
     async with sent(talkative, request(12, "a")) as silent, sent(talkative, request(12, "b")) as slow:
         await spin_until(lambda: len(shared.blocked) == 2)
         await slow.reader.readexactly(12 << 20)
-        silent.served._unread = 0  # what the sockets' buffers have taken meanwhile is no progress
+        silent.served._writer._unread = 0  # what the sockets' buffers have taken meanwhile is no progress
         listener.close_unread(shared, now_s + 100 * STALLED_S)
         assert (silent.served._phase, slow.served._phase) == (connection._ABORTED, connection._OPEN)
 
@@ -219,7 +221,7 @@ async def test_a_fetch_that_waits_takes_no_memory_of_producers_and_keeps_its_con
     async with sent(empty, long_poll(1000)) as client:
         await spin_until(lambda: client.served.info.on_next)
         assert empty.shared.memory.used == 0
-        assert client.served.stalled_s(client.served.used_s + 2 * STALLED_S) == 0
+        assert client.served.stalled_s(client.served._reader.received_s + 2 * STALLED_S) == 0
         client.writer.write(VERSIONS)
         await spin_until(lambda: not empty.shared.limits.polls.used)
 
@@ -231,7 +233,7 @@ async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests
     async with sent(empty, long_poll(1000)) as wide, sent(empty, long_poll(1)) as narrow:
         await wide.reader.readexactly(int.from_bytes(await wide.reader.readexactly(4), "big"))
         await spin_until(lambda: narrow.served.info.on_next)
-        assert (wide.served._may_read, empty.shared.memory.used) == (False, 0)
+        assert (wide.served._reader.is_reading, empty.shared.memory.used) == (False, 0)
         wide.writer.write(VERSIONS)
         wide.served._pause.cancel()
         wide.served._resume()

@@ -36,9 +36,9 @@ class Sender:
     def __init__(self, node: Node, needs: int, *, is_slow: bool = False, has_unanswered: bool = False) -> None:
         self.needed_bytes, self.is_slow = needs, is_slow
         self._memory, self._has_unanswered = node.memory, has_unanswered
-        self.check_room()
+        self.update_reading()
 
-    def check_room(self) -> None:
+    def update_reading(self) -> None:
         self.reads = self._memory.may_read(self, has_unanswered=self._has_unanswered)
 
 
