@@ -13,7 +13,7 @@ which they alternate. So a request waits for earlier ones of its own kind, and l
 """
 
 import asyncio
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 
 from penstock.node.network.stalled_writes import WATCHED_BYTES, StalledWrites
 from penstock.node.process.clock import loop_s
@@ -73,7 +73,7 @@ class InFlightLimit:
             self._answered += size
         self.release(size, is_small=is_small)
 
-    def finish(self, write_id: Hashable, size: int, *, is_small: bool) -> None:
+    def finish(self, write_id: object, size: int, *, is_small: bool) -> None:
         """Stop counting a write that has ended: here as `remove` does, or among the stalled writes if it is there."""
         if write_id in self._charges:
             self.stalled.release(write_id)

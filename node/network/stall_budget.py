@@ -4,7 +4,6 @@ A tenant is a user, or without a login all topics whose names are equal up to th
 """
 
 from collections import Counter
-from collections.abc import Hashable
 from typing import NamedTuple
 
 FAIR_SHARE = 1 / 8
@@ -42,7 +41,7 @@ class StallBudget:
         """The same bytes as `InFlightLimit` counts, so that the budget holds as many writes as that would."""
         self.memory_limit, self.memory_used = memory_limit, 0
         """The memory of unary calls, queued ones too. That of small records is several times their bytes."""
-        self.charges: dict[Hashable, Charge] = {}
+        self.charges: dict[object, Charge] = {}
         self._window = 0
         self._bytes_of, self._memory_of = Counter[str](), Counter[str]()
 
@@ -65,18 +64,18 @@ class StallBudget:
         is_below_share = self._memory_of[tenant] < self.memory_limit * FAIR_SHARE
         return self.memory_used < self.memory_limit * (1 + HEADROOM if is_below_share else 1)
 
-    def charge(self, write_id: Hashable, tenant: str, size: int, memory: int = 0) -> None:
+    def charge(self, write_id: object, tenant: str, size: int, memory: int = 0) -> None:
         """Begin to count a write."""
         self.charges[write_id] = Charge(tenant, size, memory)
         self._count(tenant, size, memory)
 
-    def resize(self, write_id: Hashable, change: int) -> None:
+    def resize(self, write_id: object, change: int) -> None:
         """Count more bytes of a write, or fewer."""
         tenant, size, memory = self.charges[write_id]
         self.charges[write_id] = Charge(tenant, size + change, memory)
         self._count(tenant, change, 0)
 
-    def release(self, write_id: Hashable) -> None:
+    def release(self, write_id: object) -> None:
         """Stop counting a write, if it counts."""
         if (charge := self.charges.pop(write_id, None)) is not None:
             self._count(charge.tenant, -charge.size, -charge.memory)

@@ -6,7 +6,7 @@ wait for, as long as much is in flight (stall_detector.py). Loop thread only.
 """
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from penstock.node.network.stall_budget import StallBudget
@@ -15,6 +15,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 CHECK_S = 0.25
+"""The time between two checks. A queued write is admitted at a check."""
 WATCHED_BYTES = 64 << 10
 """The checks begin when more than this is in flight."""
 
@@ -22,7 +23,7 @@ WATCHED_BYTES = 64 << 10
 class Write(NamedTuple):
     """What is charged as one: a request or batch of Produce, a call of Publish, or all of a Kafka connection."""
 
-    id: Hashable
+    id: object
     partitions: tuple[Key, ...]
     user: str
     """Empty if the caller is not known."""
@@ -52,7 +53,7 @@ class StalledWrites:
 
     - `admit` for a new write, while `is_active`. The write is queued until the budget has space for it.
     - `transfer` for a write that is in flight when its partition turns out to be stalled.
-    - `release` when the write has ended, in whatever way.
+    - `release` when the write has ended, in whatever way. `InFlightLimit.finish` does that wherever it counts.
 
     Invariant: a write counts either here, from `admit` or `transfer` until `release`, or in the shared limits.
     """
@@ -69,7 +70,7 @@ class StalledWrites:
         self.answered: set[Key] = set()
         """The partitions for which other nodes have answered since the last check. Add to it while `is_watching`."""
         self._look_up, self._detector = look_up, StallDetector()
-        self._queue: dict[Hashable, _Queued] = {}
+        self._queue: dict[object, _Queued] = {}
         """The new writes that wait for the budget, oldest first. Only their memory is charged."""
         self._timer: asyncio.TimerHandle | None = None
 
@@ -102,12 +103,12 @@ class StalledWrites:
         budget.charge(write.id, tenant, write.size, write.memory)
         return True
 
-    def release(self, write_id: Hashable) -> None:
+    def release(self, write_id: object) -> None:
         """Forget a write, whether it is queued, charged or neither."""
         self._queue.pop(write_id, None)
         self.budget.release(write_id)
 
-    def time_out(self, write_id: Hashable) -> None:
+    def time_out(self, write_id: object) -> None:
         """End the wait of a queued write. Raises OVERLOADED, unless only the ramp has kept it out of the budget."""
         write = self._queue.pop(write_id).write
         if self.budget.used >= self.budget.limit:
@@ -140,7 +141,7 @@ class StalledWrites:
         return True
 
     def _admit_queued(self) -> None:
-        blocked = set[Hashable]()  # thousands of calls may be alike, and the budget only gets fuller meanwhile
+        blocked = set[object]()  # thousands of calls may be alike, and the budget only gets fuller meanwhile
         for queued in list(self._queue.values()):
             kind = queued.write.user, queued.write.partitions, queued.only_if_led
             if kind not in blocked and not self._try_admit(queued):
