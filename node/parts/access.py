@@ -23,7 +23,7 @@ from penstock.node.guard.access.interceptor import AccessInterceptor, Authentica
 from penstock.node.guard.access.leases import AccessLeases
 from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.guard.access.token_uses import TokenUseTable
-from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier, is_taken
+from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
@@ -40,7 +40,7 @@ from penstock.node.services.admin.access_service import AccessService
 from penstock.node.services.admin.quota_service import QuotaService
 from penstock.node.services.coordination.access_copy_service import AccessCopyService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
-from penstock.node.settings.access import names_by
+from penstock.node.settings.access import AccessSettings, names_by
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import access_service_pb2_grpc, quota_service_pb2_grpc
 
@@ -74,11 +74,9 @@ class AccessControlSubsystem(Subsystem):
         try:
             if has_audit_log:
                 self.audit = (AuditLog if self.is_on else ChangesOnlyAuditLog)(path, wall_ms)
-            web_tokens = None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
         except OSError as error:
             raise BrokerStartError(f"cannot write the audit log {error.filename}: {error.strerror}") from error
-        except JwksFileError as error:
-            raise BrokerStartError(f"security.jwt.keys: {error}") from error
+        web_tokens = web_token_verifier(settings, wall_ms)
         self.authorizer = Authorizer(
             lambda: view.image.access,
             settings.administrators,
@@ -86,7 +84,6 @@ class AccessControlSubsystem(Subsystem):
             is_current=membership.is_current,
             enforces=settings.mode == "on",
             requires_login=settings.require_login,
-            is_taken=self._is_taken,
         )
         self.token_uses = TokenUseTable(wall_ms)
         self.service_logins = ServiceLoginTable(self.authorizer, wall_ms)
@@ -96,12 +93,7 @@ class AccessControlSubsystem(Subsystem):
             self.token_uses.merge(saved.token_uses)
             self.service_logins.merge(saved.service_logins)
         self.authenticator = Authenticator(
-            lambda: view.image.access,
-            names_by(settings.certificate_names),
-            wall_ms,
-            web_tokens,
-            self.token_uses.note,
-            is_taken=self._is_taken,
+            lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens, self.token_uses.note
         )
         self.leases = AccessLeases(self.authorizer, wall_ms)
         if self.authorizer.enforces:
@@ -112,9 +104,6 @@ class AccessControlSubsystem(Subsystem):
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, membership.client, cluster.others)
         self.copies = AccessCopyService(view, self.changes, self.authorizer, self.audit)
-
-    def _is_taken(self, name: str) -> bool:
-        return is_taken(self._node.config, self._view.image.access, name)
 
     def interceptors(self, *after_login: grpc.aio.ServerInterceptor) -> tuple[grpc.aio.ServerInterceptor, ...]:
         """Return the interceptors that guard the public gRPC API, with these between the login and the rights."""
@@ -165,7 +154,7 @@ class AccessControlSubsystem(Subsystem):
 
     def service(self, reader: MetadataReader) -> AccessService:
         """Return the service for users and ACLs."""
-        return AccessService(reader, self.changes, self.authorizer, self._wall, self._node.config.access)
+        return AccessService(reader, self.changes, self.authorizer, self._wall)
 
     def add_services(self, services: ServiceRegistry) -> None:
         """Add the services for users, ACLs and quotas."""
@@ -177,8 +166,8 @@ class AccessControlSubsystem(Subsystem):
         """See Subsystem."""
         node_id = self._node.config.node_id
         yield from of_audit_log(node_id, self.audit.failure)
-        may_make_tokens = self.authorizer.enforces and self._node.config.access.web_tokens_make_tokens
-        yield from of_web_tokens(node_id, may_make_tokens=may_make_tokens)
+        takes_web_tokens = self.authorizer.enforces and self._node.config.access.web_tokens is not None
+        yield from of_web_tokens(node_id, may_make_tokens=takes_web_tokens and not self.authorizer.requires_login)
 
     def tasks(self) -> Iterable[Coroutine[None, None, None]]:
         """See Subsystem."""
@@ -220,6 +209,14 @@ class AccessControlSubsystem(Subsystem):
         """See Subsystem."""
         self.leases.close()
         self.audit.close()
+
+
+def web_token_verifier(settings: AccessSettings, wall_ms: Callable[[], int]) -> JwtVerifier | None:
+    """Read the keys for JSON Web Tokens. Return None if the node takes no such tokens. Raises BrokerStartError."""
+    try:
+        return None if settings.web_tokens is None else JwtVerifier(settings.web_tokens, wall_ms)
+    except JwksFileError as error:
+        raise BrokerStartError(f"security.jwt.keys: {error}") from error
 
 
 def _save_uses(file: Path, report: AccessReport) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from deploy.helm.penstock.files import hooks
 from penstock.node.settings.config import ConfigError
-from tests.deploy.test_chart import HELM, NODE_PORTS, configuration, pod_file, rendered, template
+from tests.deploy.test_chart import CHART, HELM, NODE_PORTS, configuration, pod_file, rendered, template
 from tests.deploy.test_chart_upgrades import chart_that_finds
 from tests.docs.repository import ROOT
 
@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(HELM is None, reason="helm is
 CLIENTS, NODES = "clients: {secret: clients}", "nodes: {secret: nodes}"
 BOTH, LOGINS = f"{CLIENTS}, {NODES}", 'access_control: "on"'
 CERTIFICATES = "tls: {client_ca: /etc/penstock/clients/ca.crt, client_certificates: required}"
-POLICY, CHECK = ("NetworkPolicy", "log-penstock"), ("Job", "log-penstock-check")
+PROVIDER = "keys: /etc/provider/keys.json, issuer: login, audience: penstock"
+POLICY, CHECK = ("NetworkPolicy", "log-penstock-peers"), ("Job", "log-penstock-check")
 
 
 def values_of(tls, security):
@@ -69,8 +70,24 @@ def test_the_manuals_installations_are_accepted():
     assert "allow_insecure_listen" not in pod_file(rendered(values), "config")
 
 
+@pytest.mark.parametrize(
+    ("tls", "security", "more", "has_policy"),
+    [
+        ("", "", "", False),
+        (BOTH, LOGINS, "", False),
+        (CLIENTS, LOGINS, "", True),
+        (CLIENTS, CERTIFICATES, "", True),
+        (BOTH, f"{LOGINS}, peer_tls: {{mode: used}}", "", True),
+        (CLIENTS, LOGINS, "networkPolicy: {enabled: false}", False),
+    ],
+)
+def test_there_is_a_policy_only_where_peers_could_get_around_logins(tls, security, more, has_policy):
+    resources = rendered(values_of(tls, f"allow_insecure_listen: true, {security}") + more)
+    assert [key for key in resources if key[0] == "NetworkPolicy"] == [POLICY] * has_policy
+
+
 def test_only_nodes_reach_the_port_for_peers_and_everybody_the_others():
-    resources = rendered(NODE_PORTS)
+    resources = rendered(NODE_PORTS + "\nnetworkPolicy: {enabled: true}")
     policy, nodes = resources[POLICY]["spec"], resources["StatefulSet", "log-penstock"]["spec"]
     of_nodes, of_all = policy["ingress"]
     assert [{"podSelector": policy["podSelector"]}] == of_nodes["from"] == [{"podSelector": nodes["selector"]}]
@@ -80,29 +97,17 @@ def test_only_nodes_reach_the_port_for_peers_and_everybody_the_others():
     assert set(ports.values()) == {rule["port"] for rule in for_tcp if "endPort" not in rule}
 
 
-@pytest.mark.parametrize(
-    ("name", "selector", "allows_clients"),
-    [
-        ("deny-all", {}, False),
-        ("ours", {"matchLabels": {"app.kubernetes.io/name": "penstock"}}, False),
-        ("ours", {"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["web"]}]}, False),
-        ("other", {"matchLabels": {"app.kubernetes.io/name": "web"}}, True),
-        ("other", {"matchExpressions": [{"key": "team", "operator": "Exists"}]}, True),
-        ("log-penstock", {}, True),
-    ],
-)
-def test_the_policy_lets_in_nobody_whom_another_one_keeps_out(name, selector, allows_clients, tmp_path):
-    other = {"metadata": {"name": name}, "spec": {"podSelector": selector, "policyTypes": ["Ingress"]}}
-    rules = rendered("", chart_that_finds(tmp_path, "NetworkPolicy", {"items": [other]}))[POLICY]["spec"]["ingress"]
-    assert any("from" not in rule for rule in rules) == allows_clients
+def test_the_refusal_that_leads_to_the_policy_tells_those_who_have_their_own():
+    assert "networkPolicy.enabled=false" in template(values_of(CLIENTS, LOGINS)).stderr
+    assert "networkPolicy" not in template(values_of(CLIENTS, "")).stderr
 
 
 @pytest.fixture
 def check(tmp_path, monkeypatch, capsys):
     """Run the job of some values with the real penstockd, and return its exit code, its log, and its other calls."""
 
-    def run(values, answer=None):
-        resources, calls = rendered(values), []
+    def run(values, answer=None, chart=CHART):
+        resources, calls = rendered(values, chart), []
         (job,) = resources[CHECK]["spec"]["template"]["spec"]["containers"]
         config = resources["ConfigMap", "log-penstock-check"]["data"]["node.toml"]
         assert config == pod_file(resources, "config").rstrip("\n")
@@ -127,6 +132,7 @@ def check(tmp_path, monkeypatch, capsys):
     [
         ("config: {limits: {store_byts: 1}}", "store_byts"),
         (values_of(BOTH, f"{LOGINS}, require_login: 'yes'"), "require_login"),
+        (values_of(BOTH, f"{LOGINS}, jwt: {{{PROVIDER}}}"), "security.jwt.user_prefix"),
         ("config: {kafka: {auto_create_topics: '${AUTO}'}}", "the environment variables AUTO"),
     ],
 )
@@ -151,3 +157,27 @@ def test_a_cluster_that_is_down_can_be_upgraded(check):
     code, log, _ = check("replicas: 1\nvoters: 1", {"error": {"message": "no node runs"}})
     assert code == 0
     assert "could not be asked whether somebody loses rights: no node runs" in log
+
+
+def test_the_check_needs_no_keys_and_passes_an_empty_prefix_on(check):
+    code, log, _ = check(values_of(BOTH, f"{LOGINS}, jwt: {{{PROVIDER}, user_prefix: ''}}") + "replicas: 1\nvoters: 1")
+    assert code == 0, log
+
+
+def test_an_upgrade_needs_the_api_server_only_for_fewer_replicas_or_another_size(check, tmp_path):
+    chart = chart_that_finds(tmp_path, "StatefulSet", rendered("replicas: 4")["StatefulSet", "log-penstock"])
+    code, log, calls = check("replicas: 4", {"after_upgrade": ["somebody loses a right"]}, chart)
+    assert (code, calls) == (0, [])
+    assert "somebody loses a right" in log
+    for values, command in {
+        "replicas: 5": "check",
+        "replicas: 3": "change",
+        "replicas: 4\nstorage: {size: 9Ti}": "change",
+    }.items():
+        jobs = {
+            job["metadata"]["annotations"]["helm.sh/hook"]: job["spec"]["template"]["spec"]["containers"][0]["args"]
+            for (kind, _), job in rendered(values, chart).items()
+            if kind == "Job"
+        }
+        assert jobs["pre-upgrade"][0] == command
+        assert (jobs["pre-rollback"][0], jobs["pre-rollback"][-1]) == ("change", "--back")

@@ -79,6 +79,7 @@ class PublishHandler:
         served: BudgetedCall | None = None,
         *,
         is_dead_letters: bool = False,
+        frees_records: bool = False,
     ) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
         size, deadline, limit = request.ByteSize(), deadline_of(time_remaining_s), self.unanswered
@@ -93,7 +94,7 @@ class PublishHandler:
                 await self._locator.late_schemas.catch_up()  # the schema may just not have arrived yet
                 self.divide(call, request, size, limited(deadline, self.limit_s), loop_s())
             for part in call.parts if is_dead_letters else ():
-                part.is_dead_letters = True
+                part.is_dead_letters, part.frees_records = True, frees_records
             if limit.stalled.is_active:
                 await call.wait_for_budget(deadline, self.limit_s)
             self.enter(call)

@@ -74,7 +74,7 @@ class ForwardedBatchHandler:
             return self._waits.run(partial(self._first_position, forward, timeout_s), answer)
         batch, deadline = _ForwardedBatch(answer, limit, size), loop_s() + min(timeout_s, self._limit_s)
         part = PublishPart(batch, request, topic, request.partition, request.records[:], size, deadline)
-        part.is_dead_letters = forward.dead_letters
+        part.is_dead_letters, part.frees_records = forward.dead_letters, forward.frees_records
         self._led.add(part)
         self._led.begin_soon()
         return partial(batch.stop, part)
@@ -94,7 +94,7 @@ class ForwardedBatchHandler:
             topic, _ = self._locator.known(topic_id, request.partition)
             records = request.records[:]
             part = PublishPart(call, request, topic, request.partition, records, size, limited(deadline, self._limit_s))
-            part.is_dead_letters = forward.dead_letters
+            part.is_dead_letters, part.frees_records = forward.dead_letters, forward.frees_records
             call.parts.append(part)
             if self.unanswered.stalled.is_active:
                 await call.wait_for_budget(deadline, self._limit_s, only_if_led=True)
