@@ -3,7 +3,6 @@
 from typing import TYPE_CHECKING
 
 from penstock.client.lazy import on_demand as _on_demand
-from penstock.client.moved import install as _find_moved_modules
 
 if TYPE_CHECKING:  # Type checkers read these lines, and so do tools that bundle a program's modules.
     from penstock.client.admin.access import AccessCheck as AccessCheck
@@ -198,5 +197,3 @@ else:
     _MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
     __all__ = list(_MODULES)
     __getattr__, __dir__ = _on_demand(globals(), _MODULES)
-
-_find_moved_modules()

@@ -480,7 +480,3 @@ def _after_fork_in_child() -> None:
 
 atexit.register(_AtExitHandler())
 forks.in_child(_after_fork_in_child)
-
-
-# Former names, which programs may still import.
-OpenProducer = ProducerExitHooks

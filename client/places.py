@@ -1,7 +1,7 @@
 """Parses a user's text for a "place" (a position in a log) or a "moment" (a point in time). It does no IO.
 
 The command line and the Python client take the same texts. A position is looked up in each partition on its own.
-The formats of dates are in `date_formats`. Programs may still import its public names from here.
+The formats of dates are in `date_formats`.
 """
 
 import re
@@ -101,8 +101,3 @@ def _checked(number: int, text: str) -> int:
 
 def _quoted(text: str) -> str:
     return repr(text if len(text) <= MAX_TEXT else f"{text[:MAX_TEXT]}…")
-
-
-# Former names, which programs may still import.
-PlaceError = PositionSyntaxError
-UnclearTimeError = AmbiguousTimeError

@@ -188,8 +188,3 @@ class _LateClose:
             except SystemExit as error:
                 if error is not self._cause:
                     return
-
-
-# Former names, which programs may still import.
-LoopEnd = LoopShutdownTask
-Restarts = TaskRestarter

@@ -135,7 +135,3 @@ class RecordTracer:
 
 def _type_of(error: BaseException) -> str:
     return error.reason.name if isinstance(error, PenstockError) else type(error).__name__
-
-
-# Former names, which programs may still import.
-Tracing = RecordTracer

@@ -58,7 +58,7 @@ def _prepare(_pid: int) -> Callable[[int], bool]:
     exit_handler = _system.function_address("end_me")
     if (hindrance := _hindrance() or (None if exit_handler else "in this version")) is not None:
         text = "uWSGI %s ends workers without a flush, which loses records: flush in each request"
-        log_relay.watched(logging.getLogger("penstock.client.producer")).warning(text, hindrance)
+        log_relay.watched(logging.getLogger("penstock.client")).warning(text, hindrance)
         return lambda _: False
     return lambda number: _system.signal_handler_address(number) == exit_handler
 

@@ -89,7 +89,7 @@ STRUCTURE_ERRORS = (
 """LMDB's errors for pages that are not what it wrote. BadTxnError is one of them: an unreported error made the
 transaction invalid. All other errors come from the disk or from limits of this process."""
 
-log = logging.getLogger("penstock.raft.journal_file")
+log = logging.getLogger(__name__)
 
 
 class RaftJournalFile:

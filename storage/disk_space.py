@@ -32,7 +32,7 @@ from penstock.storage.reserve import ReserveBudget
 if TYPE_CHECKING:
     from penstock.storage.env import StoreEnvironment
 
-_log = logging.getLogger("penstock.storage.room")
+_log = logging.getLogger(__name__)
 
 OVERHEAD = 1.15
 """Size of the state store relative to its pages in use. The rest are pages that wait to be reused (measured: 1.13)."""

@@ -70,7 +70,7 @@ from penstock.storage.types import StoreIdentity
 # (`disk_space`). So checkpoints and deleting always find free blocks, whatever others do to the file system. The
 # ballast is allocated, not written (ADR 18).
 
-_log = logging.getLogger("penstock.storage.ballast")
+_log = logging.getLogger(__name__)
 
 AHEAD_BYTES = 64 * 1024 * 1024
 """The file is longer than its pages by at least half of this. Beyond the ballast it is a hole that uses no space."""

@@ -29,7 +29,6 @@ from penstock.client.admin.descriptions import (
 )
 from penstock.client.admin.reassignments import DowntimeCheck
 from penstock.client.admin.topic_requests import topic_of
-from penstock.client.compat import Former
 from penstock.client.errors import InvalidRequestError, UnavailableError
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.address import address_text
@@ -145,10 +144,11 @@ def downtime_of(
     request: cluster_service_pb2.CheckDowntimeRequest, answer: cluster_service_pb2.CheckDowntimeResponse
 ) -> DowntimeCheck:
     """Convert the response of CheckDowntime to the result of `Admin.check_downtime`."""
-    # Only the objection that somebody holds a reservation names --dry-run.
-    objections = (f"{text}. {Former.ONLY_LOOKS.hint}" if "--dry-run" in text else text for text in answer.objections)
     check = DowntimeCheck(
-        request.node_id, tuple(objections), tuple(answer.single_replicas), under_min_isr=tuple(answer.under_min_isr)
+        request.node_id,
+        tuple(answer.objections),
+        tuple(answer.single_replicas),
+        under_min_isr=tuple(answer.under_min_isr),
     )
     if _is_too_old(request, answer):
         return replace(check, caveat=NOT_RESERVED)

@@ -115,7 +115,3 @@ def _described(node_id: int, info: pb.LogInfo, names: Mapping[bytes, str]) -> Lo
         total_bytes=info.total_bytes if info.HasField("total_bytes") else info.size_bytes + info.tier_bytes,
         producer_bytes=info.producer_bytes,
     )
-
-
-# Former names, which programs may still import.
-LogSelection = ListLogsFilter

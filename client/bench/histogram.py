@@ -73,7 +73,3 @@ def _upper(key: int) -> int:
         return key
     shift = (key >> _STEP_BITS) - 1
     return (((key & ((1 << _STEP_BITS) - 1)) + (1 << _STEP_BITS) + 1) << shift) - 1
-
-
-# Former names, which programs may still import.
-Histogram = LatencyHistogram

@@ -59,7 +59,3 @@ def patient_gc() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*before)
-
-
-# Former names, which programs may still import.
-ProcessUsage = ClientResourceUsage

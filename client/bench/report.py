@@ -246,9 +246,3 @@ def _per(amount: float, seconds: float) -> float:
 
 def _rounded(number: float | None) -> float | None:
     return None if number is None else round(number, 3)
-
-
-# Former names, which programs may still import.
-Latency = LatencyMeasurement
-NodeUse = NodeResourceUsage
-Report = BenchmarkReport

@@ -360,7 +360,3 @@ class EventLoopThread:
         await tasks.end_tasks(asyncio.all_tasks())
         await self.loop.shutdown_asyncgens()
         self.loop.cygrpc.shutdown_grpc_aio()
-
-
-# Former names, which programs may still import.
-LoopThread = EventLoopThread

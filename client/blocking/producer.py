@@ -20,9 +20,6 @@ from penstock.client import exits, green, uwsgi
 from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.loop_thread import EventLoopThread, unlocked
 from penstock.client.blocking.record_sender import (
-    HANDOVER_BYTES,
-    HANDOVER_RECORDS,
-    RECORDS_A_TURN,
     BlockingRecordSender,
     QueuedRecord,
     size_of,
@@ -42,8 +39,6 @@ from penstock.client.schemas.serdes import serializer_of
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
-
-__all__ = ["HANDOVER_BYTES", "HANDOVER_RECORDS", "RECORDS_A_TURN", "Producer"]
 
 
 class Transaction(BlockingRecordSender[V, K]):

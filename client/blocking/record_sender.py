@@ -439,19 +439,16 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
     async def _take_over(self, record: QueuedRecord) -> None:
         """Give one record to the asyncio producer, waiting for room. If it is refused, its callback gets the error."""
         topic, value, key, headers, stamp, partition, request_id, waiter = record
-        # A program may have wrapped the method with an earlier signature, which has no `request_id`.
-        send = (
-            self._inner.send_nowait if request_id is None else partial(self._inner.send_nowait, request_id=request_id)
-        )
         while True:
             try:
-                send(
+                self._inner.send_nowait(
                     topic,
                     value,
                     key=key,
                     headers=headers,
                     timestamp_ms=stamp,
                     partition=partition,
+                    request_id=request_id,
                     on_delivery=waiter,
                 )
             except BufferFullError:

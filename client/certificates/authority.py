@@ -118,8 +118,3 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
         encipher_only=False,
         decipher_only=False,
     )
-
-
-# Former names, which programs may still import.
-Authority = CertificateAuthority
-Request = CertificateRequest

@@ -156,7 +156,3 @@ class CertificateFolder:
 
     def _key_file(self, name: str) -> Path:
         return self._path / f"{name}{_KEY}"
-
-
-# Former names, which programs may still import.
-Lifetimes = CertificateLifetimes

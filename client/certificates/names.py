@@ -127,7 +127,3 @@ def _pair(folder: Path, name: str) -> tuple[str, str]:
 
 def _quoted(path: Path) -> str:
     return json.dumps(str(path), ensure_ascii=False)  # JSON's strings are TOML basic strings
-
-
-# Former names, which programs may still import.
-NodeNames = NodeHostnames

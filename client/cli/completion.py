@@ -45,7 +45,3 @@ def completion(
 def register(app: typer.Typer) -> None:
     """Add the command."""
     app.command("completion")(completion)
-
-
-# Former names, which programs may still import.
-Shell = CompletionShell

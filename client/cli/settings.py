@@ -16,14 +16,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import typer
 
-from penstock.client import Admin, InvalidRequestError, compat
+from penstock.client import Admin, InvalidRequestError
 from penstock.client.cli.options import Format as Format
-from penstock.client.cli.options import ResultFormat as ResultFormat
-from penstock.client.cli.options import SheetFormat as SheetFormat
 from penstock.client.cli.options import address_mapping as address_mapping
-from penstock.client.cli.options import checked_mapping as checked_mapping
 from penstock.client.cli.options import parameters_for
-from penstock.client.cli.options import root as root
 from penstock.client.cli.security import OPTIONS, tls_environment
 from penstock.client.local.cluster import DevCluster, DevClusterError
 from penstock.protocol.printable import printable
@@ -181,7 +177,6 @@ def command(
 
         @functools.wraps(function)
         def call(*, context: typer.Context, **arguments: Any) -> int:
-            _check_compat()
             given = {option: arguments.pop(option) for option in accepted}
             settings = replace(_merge(context, given), changes=is_change)
             if settings.format in refused_formats:
@@ -198,13 +193,6 @@ def command(
         return function
 
     return register
-
-
-def _check_compat() -> None:
-    try:
-        compat.is_requested()
-    except InvalidRequestError as error:
-        raise typer.BadParameter(error.message) from None
 
 
 def _merge(context: typer.Context, given: dict[str, Any]) -> Settings:

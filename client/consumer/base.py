@@ -4,7 +4,6 @@ The "runtime" holds the connections and tasks of an open consumer, and each `ope
 implements `Consumer.process`, which polls and calls the application's handler for the records.
 """
 
-import warnings
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Generic, Literal
 
@@ -60,7 +59,6 @@ class ConsumerBase(Generic[V, K]):
         request_timeout_ms: int | None = None,
         credentials: grpc.ChannelCredentials | None = None,
         address_map: Mapping[str, str] | None = None,
-        auto_offset_reset: Literal["earliest", "latest", "error"] | None = None,
         value_schema: SchemaArgument[V] = None,
         key_schema: SchemaArgument[K] = None,
         on_undecodable: OnUndecodable = "error",
@@ -71,9 +69,6 @@ class ConsumerBase(Generic[V, K]):
         auto_extend_ms: int | None = None,
     ) -> None:
         super().__init__()
-        if auto_offset_reset is not None:
-            text = "auto_offset_reset is deprecated: start also says whether reading goes on after records were deleted"
-            warnings.warn(text, DeprecationWarning, stacklevel=2)
         options: ConsumerOptions = {
             "topics": topics,
             "start": setting_of(start, SystemClock().wall_ms()),
@@ -96,7 +91,6 @@ class ConsumerBase(Generic[V, K]):
             "request_timeout_ms": REQUEST_TIMEOUT_MS if request_timeout_ms is None else request_timeout_ms,
             "credentials": credentials,
             "address_map": address_map,
-            "auto_offset_reset": auto_offset_reset,
             "queue": queue,
             "ordered": ordered,
             "lease_ms": lease_ms,

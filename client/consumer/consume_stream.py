@@ -293,8 +293,3 @@ def _response_of(data: bytes, kind: type[Message] = pb.ConsumeResponse) -> Messa
         return read_message(kind, data, _RESPONSE)
     except DecodeError as error:
         return PenstockError(Reason.CORRUPT_BATCH, f"a response of the broker cannot be parsed: {error}")
-
-
-# Former names, which programs may still import.
-ConsumeStream = LeaderConsumeStream
-StreamReader = ConsumeStreamListener

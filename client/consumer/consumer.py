@@ -69,7 +69,6 @@ class Consumer(ConsumerBase[V, K]):
       `{"invoices": Invoice, "totals": Total}`, and other topics then have bytes.
     - `on_undecodable`: what happens with a record that does not fit: "error" raises UndecodableRecordError, once, and
       the next poll goes on after it. "skip" leaves the record out, and logs it. "raw" gives it out with its bytes.
-    - `auto_offset_reset`: deprecated; where to go on after records were deleted. Use `start`.
 
     Settings of a member of a `group`:
 

@@ -235,7 +235,3 @@ class PartitionCursor:
         if not self.has_data:
             self._stand_at(offset)
             self._given_epoch = NO_EPOCH
-
-
-# Former names, which programs may still import.
-Cursor = PartitionCursor

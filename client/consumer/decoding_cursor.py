@@ -134,7 +134,3 @@ class DeserializingCursor(PartitionCursor):
     def _stand_at(self, position: int) -> None:
         super()._stand_at(position)
         self._raw, self._next, self._awaits_schema = [], 0, False
-
-
-# Former names, which programs may still import.
-DecodingCursor = DeserializingCursor

@@ -490,11 +490,10 @@ class ConsumerFetcher:
 
     async def _reset(self, cursor: PartitionCursor, error: PenstockError) -> bool:
         """Handle the error that the next records were deleted."""
-        reset_policy = self._config.after_deletion
-        if reset_policy == "error":
+        if self._config.after_deletion == "error":
             raise error
         deleted_offset = cursor.fetch_offset
-        offset = await self._offset(cursor, reset_policy, self._config.isolation)
+        offset = await self._offset(cursor, "earliest", self._config.isolation)
         if offset is None:
             return True
         if cursor.fetch_offset == deleted_offset and cursor not in self._stream_of:
@@ -567,7 +566,3 @@ def _failed(cursor: PartitionCursor, error: PenstockError) -> PenstockError:
     text = f"reading {topic}-{partition} from offset {cursor.fetch_offset} failed {MAX_FAULTS} times in a row"
     make = PenstockError if is_unknown(error) else make_error
     return make(error.reason, f"{text}; the last time: {error.message}", error.metadata)
-
-
-# Former names, which programs may still import.
-Fetcher = ConsumerFetcher

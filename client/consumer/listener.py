@@ -6,8 +6,6 @@ from typing import Protocol
 from penstock.client.consumer.callables import check_runs
 from penstock.client.records import CommitPoint, TopicPartition
 
-__all__ = ["RevocationDrainer", "RebalanceListener"]
-
 
 class RebalanceListener:
     """Callbacks for changes of the member's partitions. Subclass it. In the asyncio consumer they may be `async`.
@@ -46,7 +44,3 @@ class RevocationDrainer(Protocol):
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
         """The member has lost these partitions. Is called immediately, on the event loop."""
-
-
-# Former names, which programs may still import.
-Drainer = RevocationDrainer

@@ -243,8 +243,3 @@ def _add_column(connection: sqlite3.Connection, name: str) -> None:
 
 def _deny_commit_and_rollback(action: int, *_: object) -> int:
     return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
-
-
-# Former names, which programs may still import.
-Bounds = DeduplicationRetention
-Marks = DeduplicationStore

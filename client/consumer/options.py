@@ -52,7 +52,6 @@ class ConsumerOptions(GroupOptions, total=False):
     lease_ms: int | None
     auto_extend_ms: int | None
     isolation: Isolation
-    auto_offset_reset: Literal["earliest", "latest", "error"] | None
     on_divergence: Literal["error", "continue"]
     check_crc: bool
     prefetch_bytes: int
@@ -72,7 +71,6 @@ class ConsumerConfig:
 
     start: Start | None = None
     isolation: str = "read_committed"
-    auto_offset_reset: Literal["earliest", "latest", "error"] | None = None
     on_divergence: str = "error"
     check_crc: bool = True
     prefetch_bytes: int = 16 * 1024 * 1024
@@ -87,8 +85,6 @@ class ConsumerConfig:
         one_of("isolation", self.isolation, ISOLATIONS)
         if not (self.start is None or isinstance(self.start, Timestamp) or self.start in ENDS):
             raise invalid(f"start is {self.start!r}, not one of {', '.join(ENDS)}, or a Timestamp")
-        if self.auto_offset_reset is not None:
-            one_of("auto_offset_reset", self.auto_offset_reset, ENDS)
         one_of("on_divergence", self.on_divergence, ("error", "continue"))
         between("prefetch_bytes", self.prefetch_bytes, 1, 1 << 40)
         between("max_response_bytes", self.max_response_bytes, 1, 32 * 1024 * 1024)
@@ -102,13 +98,11 @@ class ConsumerConfig:
         return "earliest" if self.start is None else self.start
 
     @property
-    def after_deletion(self) -> Literal["earliest", "latest", "error"]:
+    def after_deletion(self) -> Literal["earliest", "error"]:
         """Where reading goes on when the records at the position were deleted before they were read.
 
         `start` never skips records that are still there, so "latest" is an error here.
         """
-        if self.auto_offset_reset is not None:
-            return self.auto_offset_reset
         return "earliest" if self.start == "earliest" or isinstance(self.start, Timestamp) else "error"
 
 

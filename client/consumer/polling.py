@@ -238,7 +238,3 @@ class RecordPoller:
                 return None
         self._offsets_of_turn = range(turn[0].position, turn[0].fetch_offset)
         return turn[0]
-
-
-# Former names, which programs may still import.
-Polling = RecordPoller

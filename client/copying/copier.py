@@ -285,7 +285,3 @@ async def _named_factor(admin: Admin, name: str, factor: int) -> int | None:
     if factor_to_name(factor) or factor > (await admin.create_topic(name, 1, validate_only=True)).replication_factor:
         return factor
     return None
-
-
-# Former names, which programs may still import.
-Copier = TopicCopier

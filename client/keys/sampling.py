@@ -63,8 +63,3 @@ def _windows(bounds: PartitionBounds, size: int, count: int) -> Iterator[range]:
         begin, end = (bounds.start + length * boundary // count for boundary in (number, number + 1))
         begin += int((number + 1) * _GOLDEN % 1 * (end - begin - size + 1))
         yield range(begin, min(begin + size, end))
-
-
-# Former names, which programs may still import.
-Extent = PartitionBounds
-Selection = PartitionSamplePlan

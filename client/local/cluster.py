@@ -405,7 +405,3 @@ def _remove_node(folder: Path) -> None:
 def _check_installed() -> None:
     if why := why_no_node():
         raise DevClusterError(why)
-
-
-# Former names, which programs may still import.
-NodeState = DevNodeState

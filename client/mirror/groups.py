@@ -15,8 +15,7 @@ source group is *settled* if no open transaction has offsets for it, so that its
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pkgutil import resolve_name
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of, is_retriable, is_unknown
@@ -301,17 +300,3 @@ def may_pass(error: PenstockError) -> bool:
     """Return whether the refusal of an offset may be gone at the next attempt."""
     temporary_reasons = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
     return is_retriable(error) or is_unknown(error) or error.reason in temporary_reasons
-
-
-_MOVED = {
-    **dict.fromkeys(("move_group", "MovedGroup", "MOVE_POLL_MS"), "move"),
-    **dict.fromkeys(("GroupOffsetFollower", "RENEW_MS", "TOLERATED_ROUNDS"), "group_follower"),
-    **dict.fromkeys(("compare_partitions", "with_distinct_origins"), "ends"),
-}
-if not TYPE_CHECKING:  # a type checker would take any name for one of these
-
-    def __getattr__(name: str) -> object:
-        """Find the names that have moved to modules which import this one."""
-        if name not in _MOVED:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return resolve_name(f"penstock.client.mirror.{_MOVED[name]}:{name}")

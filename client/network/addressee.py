@@ -356,8 +356,3 @@ class ClusterBoundChannel:
             self._cluster.is_not_at(self._address, asyncio.get_running_loop().time())
         else:
             self._cluster.has_answered()
-
-
-# Former names, which programs may still import.
-AddressedChannel = ClusterBoundChannel
-KnownCluster = ClusterIdentityGuard

@@ -94,7 +94,3 @@ def only_one_address(address: str, nodes: int) -> InvalidRequestError:
         "One address is enough for Publish, Subscribe, workers of queues and administration"
     )
     return InvalidRequestError(Reason.UNSUPPORTED, text, {"address": address})
-
-
-# Former names, which programs may still import.
-Advertiser = AdvertisedBroker

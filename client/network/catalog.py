@@ -228,9 +228,3 @@ class MetadataCatalog:
 def _is_usable(broker: cluster_service_pb2.Broker) -> bool:
     """Whether a consumer may choose this broker. The host ends in .invalid if it lacks the client's listener."""
     return not (broker.fenced or broker.draining or broker.host.endswith(".invalid"))
-
-
-# Former names, which programs may still import.
-Catalog = MetadataCatalog
-KnownTopic = CachedTopicMetadata
-Leadership = LeaderAndEpoch

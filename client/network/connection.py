@@ -419,8 +419,3 @@ def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[str, ...]:
     if not addresses:
         raise invalid("no bootstrap address is given")
     return addresses
-
-
-# Former names, which programs may still import.
-Connection = BrokerConnection
-Connections = BrokerConnectionPool

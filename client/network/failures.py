@@ -1,13 +1,12 @@
 """Turns failed gRPC calls into the client's errors. A write whose answer was lost has an unknown outcome."""
 
 import asyncio
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from grpc.aio import AioRpcError, Metadata
 
 from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable, make_error
-from penstock.protocol import stream_status
 from penstock.protocol.calls import status_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -69,10 +68,3 @@ async def within(timeout_s: float, call: Any) -> Any:
             return await call
     except TimeoutError:
         raise AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, Metadata(), Metadata(), "Deadline Exceeded") from None
-
-
-# Former names, which programs may still import.
-STATUS_TIMEOUT_S = stream_status.STATUS_TIMEOUT_S
-StreamEndStatus = stream_status.StreamEndStatus
-T = TypeVar("T")
-failure_of = stream_status.failure_of

@@ -104,8 +104,3 @@ class HeartbeatThread:
         if self._channel is not None:
             self._channel[1].close()
             self._channel = None
-
-
-# Former names, which programs may still import.
-Beat = HeartbeatSnapshot
-Watchdog = HeartbeatThread

@@ -245,8 +245,3 @@ async def find_places(
             offsets[partition], offset=max(starts[partition].offset, readable_end(found[partition]) - count)
         )
     return offsets
-
-
-# Former names, which programs may still import.
-Answer = OffsetLookupResult
-Led = PartitionWithLeaderEpoch

@@ -300,7 +300,3 @@ class MetadataUpdater:
             call.cancel()
             self._watch_call = None
         return False
-
-
-# Former names, which programs may still import.
-Metadata = MetadataUpdater

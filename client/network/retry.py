@@ -278,8 +278,3 @@ def _why(last: PenstockError | None, errors: Mapping[str, PenstockError]) -> str
     ]
     more = [f"{len(messages) - MAX_ERRORS_SHOWN} more"] if len(messages) > MAX_ERRORS_SHOWN else []
     return f"last error: {'; '.join([*messages[:MAX_ERRORS_SHOWN], *more])}"
-
-
-# Former names, which programs may still import.
-CallPolicy = CallRetryPolicy
-Caller = RetryingCaller

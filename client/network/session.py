@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 
 import grpc
 
-from penstock.client import clock, compat
+from penstock.client import clock
 from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError
 from penstock.client.network import forks
@@ -25,7 +25,6 @@ def resolve_settings(
     bootstrap: str | Sequence[str], credentials: object, address_map: object, environment: Mapping[str, str]
 ) -> tuple[tuple[str, ...], grpc.ChannelCredentials | None]:
     """Return the addresses and credentials for a session. Raises InvalidRequestError, and as `forks.check`."""
-    compat.is_requested()  # a wrong value fails now, and not when a job does
     pairs = address_map.items() if isinstance(address_map, Mapping) else [(None, None)] if address_map else []
     if not all(isinstance(one, str) for pair in pairs for one in pair):
         raise invalid(f'address_map is {address_map!r:.100}, not a dict like {{"node-1:9092": "localhost:9001"}}')

@@ -397,9 +397,3 @@ def _size_of(headers: Headers) -> int:
         # A character of the name takes at most 4 bytes in UTF-8.
         size += 4 * len(name) + (len(content) if content else 0)
     return size
-
-
-# Former names, which programs may still import.
-Accumulator = RecordAccumulator
-Lane = PartitionBatchQueue
-Sealed = EncodedBatch

@@ -62,8 +62,3 @@ class BatchColumns:
         self.room -= size
         memory.used_bytes = used
         return True
-
-
-# Former names, which programs may still import.
-Collected = BatchColumns
-Memory = BufferMemory

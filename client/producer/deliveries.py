@@ -194,7 +194,7 @@ def counted(records: int) -> str:
 
 def warn(text: str) -> None:
     """Log a loss as an error. The logger is made only now: logging.config disables those that exist when it runs."""
-    log_relay.watched(logging.getLogger("penstock.client.producer")).error("%s", text)
+    log_relay.watched(logging.getLogger("penstock.client")).error("%s", text)
 
 
 class _BatchPart(NamedTuple):
@@ -348,7 +348,3 @@ def _release_waiters(batch: _Told) -> None:
 
 def _raise(error: BaseException) -> None:
     raise error
-
-
-# Former names, which programs may still import.
-Deliveries = DeliveryReporter

@@ -760,8 +760,3 @@ class BatchDispatcher:
                 if lane.window.needs_producer:
                     lane.window.adopt(*self._ids.present)
                     self._mark(lane)
-
-
-# Former names, which programs may still import.
-Dispatcher = BatchDispatcher
-BufferAndFlushWaiters = BufferWaiters

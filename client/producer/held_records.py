@@ -272,8 +272,3 @@ class MetadataWaitQueue:
 
 def _size(record: Held) -> int:
     return RECORD_MEMORY + len(record[0] or b"") + len(record[1] or b"")
-
-
-# Former names, which programs may still import.
-HeldRecords = MetadataWaitQueue
-HeldRecordsDependencies = MetadataWaitQueueOwner

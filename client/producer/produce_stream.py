@@ -415,9 +415,3 @@ class LeaderProduceStream:
         lane.window.sent(flight, attempt)
         self._attempts[attempt] = (lane, now_ms, self._requests)
         self._unanswered += 1
-
-
-# Former names, which programs may still import.
-LeaderStream = LeaderProduceStream
-SendLane = PartitionSendQueue
-StreamOwner = ProduceStreamListener

@@ -25,7 +25,6 @@ from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
 from penstock.client.producer.dispatcher import BatchDispatcher
-from penstock.client.producer.lifecycle import ABORT_AT_CLOSE_S as ABORT_AT_CLOSE_S  # re-exported
 from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import DELIVERY_TIMEOUT_MS, Acks, CompressionName, OnBatch, ProducerConfig
 from penstock.client.producer.record_sender import RecordSender
@@ -206,11 +205,6 @@ class Producer(RecordSender[V, K]):
         if not config.is_transactional:
             # Without schemas, `send` uses the dispatcher's partitioners directly. See RecordSender._writing.
             self._routes, self._refusal = {} if self._writing else self._dispatcher.routes, None
-
-    @property
-    def has_schemas(self) -> bool:
-        """Whether keys or values are objects instead of bytes."""
-        return self._writing is not None
 
     def _has_schema_for(self, topic: str) -> bool:
         """Return whether the keys or values of this topic are objects instead of bytes."""

@@ -2,9 +2,6 @@
 
 They put records into the accumulator's batches, and the dispatcher sends those. A "route" is a topic's partitioner,
 and a "lane" is one partition's queue of batches. The send "window" limits what is buffered for a throttling broker.
-
-A subclass may override these methods with the signatures of an earlier release. So one method passes `request_id` to
-another only if the program has given it.
 """
 
 import asyncio
@@ -91,23 +88,25 @@ class RecordSender(Generic[V, K]):
         """
         future: asyncio.Future[Delivery] = self._open_loop().create_future()
         dispatcher = self._dispatcher
-        send = self.send_nowait if request_id is None else partial(self.send_nowait, request_id=request_id)
         while True:
             try:
                 # If earlier sends wait for the window, this one queues behind them, to keep the order.
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
                     headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
-                    take = partial(send, topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms)
+                    take = partial(self.send_nowait, topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms)
                     with dispatcher.first_burst:
-                        await dispatcher.wait_for_window(partial(take, partition=partition, on_delivery=future))
+                        await dispatcher.wait_for_window(
+                            partial(take, partition=partition, request_id=request_id, on_delivery=future)
+                        )
                 else:
-                    send(
+                    self.send_nowait(
                         topic,
                         value,
                         key=key,
                         headers=headers,
                         timestamp_ms=timestamp_ms,
                         partition=partition,
+                        request_id=request_id,
                         on_delivery=future,
                     )
             except BufferFullError:
@@ -134,8 +133,15 @@ class RecordSender(Generic[V, K]):
 
         If the call is cancelled, the record may still be appended.
         """
-        send = self.send if request_id is None else partial(self.send, request_id=request_id)
-        future = await send(topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms, partition=partition)
+        future = await self.send(
+            topic,
+            value,
+            key=key,
+            headers=headers,
+            timestamp_ms=timestamp_ms,
+            partition=partition,
+            request_id=request_id,
+        )
         if not future.done():  # a record that was refused has no batch
             if self._writing is not None:
                 key, _ = self._writing.encode(topic, key, None)

@@ -375,11 +375,3 @@ def _unknown(error: PenstockError | None) -> PenstockError:
     unknown = OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, message, error.metadata if error else None)
     unknown.__cause__ = error
     return unknown
-
-
-# Former names, which programs may still import.
-Flight = InFlightBatch
-Sendable = SendableBatch
-Settled = BatchSendResult
-Waits = RetryDelays
-Window = InFlightBatchWindow

@@ -238,7 +238,3 @@ def warn_of_abort(scope: OngoingTransaction, dispatcher: BatchDispatcher, why: s
     """Warn that an open transaction is given up, if it has records."""
     if records := scope.records + dispatcher.unsettled_records():
         warn(f"a producer aborted its open transaction with {counted(records)}: {why}")
-
-
-# Former names, which programs may still import.
-TransactionParts = ProducerTransactionDependencies

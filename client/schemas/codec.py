@@ -167,7 +167,3 @@ def library(name: str, purpose: str) -> Any:
         raise MissingLibraryError(
             f"{purpose} needs {needed}, which is not installed: {INSTALL}", name=needed
         ) from error
-
-
-# Former names, which programs may still import.
-Codec = SchemaCodec

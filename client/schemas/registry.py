@@ -96,7 +96,3 @@ class SchemaRegistryClient:
             )
             uses[one.name] = await self._fetch(reference_request, depth + 1)
         return SchemaText(NAMES.get(schema.type, "avro"), schema.text, uses)
-
-
-# Former names, which programs may still import.
-Registry = SchemaRegistryClient

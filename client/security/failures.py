@@ -94,7 +94,3 @@ def _refused_broker(details: str, host: str, ca: str) -> str:
 def valid_until(pem: str) -> str:
     """Return the day on which the first certificate in `pem` expires, as in 2027-01-31. `pem` must be well formed."""
     return f"{read(first_of_pem(pem.encode())).ends:%Y-%m-%d}"
-
-
-# Former names, which programs may still import.
-Presented = ClientTlsSummary

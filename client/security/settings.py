@@ -62,7 +62,3 @@ def check_token(token: str, name: str) -> str:
     if len(token) > MAX_TOKEN:
         raise invalid(f"{name} has {len(token):,} characters; a token has at most {MAX_TOKEN:,}")
     return token
-
-
-# Former names, which programs may still import.
-TlsSettings = CredentialSettings

@@ -16,7 +16,7 @@ from penstock.internal.v1 import applied_pb2 as pb
 from penstock.internal.v1 import applied_pb2_grpc as services
 from penstock.raft.metadata.view import MetadataCache
 
-_log = logging.getLogger("penstock.node.cluster.applied")
+_log = logging.getLogger(__name__)
 
 ATTEMPT_S = 0.5
 """After this time without an answer, check whether the node is fenced by now, and ask again."""

@@ -19,7 +19,7 @@ from penstock.raft.cluster_uuid import UNKNOWN
 
 PAUSE_S = 0.5
 
-_log = logging.getLogger("penstock.node.founding")
+_log = logging.getLogger(__name__)
 
 
 class CannotAskError(Exception):

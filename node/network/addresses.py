@@ -3,12 +3,6 @@
 import ipaddress
 from functools import lru_cache
 
-# These names have moved, and programs may still import them from here.
-from penstock.node.network.origins import begin_passing as begin_passing
-from penstock.node.network.origins import end_passing as end_passing
-from penstock.node.network.origins import host_of as host_of
-from penstock.node.network.origins import passed_on_from as passed_on_from
-
 REMEMBERED = 10_000
 """How many parsed addresses are cached. Parsing is slow enough to matter where all rules are compared."""
 

@@ -489,7 +489,7 @@ def not_valid(error: h11.RemoteProtocolError) -> str:
 
 # ---- connections for pages
 
-_log = logging.getLogger("penstock.node.network.http.pages")
+_log = logging.getLogger(__name__)
 
 
 class HttpPage(NamedTuple):

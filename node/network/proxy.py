@@ -16,7 +16,7 @@ from penstock.node.network.origins import begin_passing, end_passing
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.address import unmapped
 
-_log = logging.getLogger("penstock.node.network.detour")
+_log = logging.getLogger(__name__)
 
 MAX_UNSENT_BYTES = 256 << 10
 """The limit on buffered data, in each direction."""

@@ -24,7 +24,7 @@ from penstock.protocol.connecting import Outage
 from penstock.protocol.errors import PenstockError
 from penstock.storage.disk_space import DiskSpaceState
 
-_log = logging.getLogger("penstock.node.broker")
+_log = logging.getLogger(__name__)
 
 REPORT_TIMEOUT_S = 1.0
 

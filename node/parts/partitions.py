@@ -37,7 +37,7 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import DamagedBlockError, DamagedStoreError, ExpireProducers, Outcome, Write
 from penstock.storage.disk_space import DiskSpaceState
 
-_log = logging.getLogger("penstock.node.broker")
+_log = logging.getLogger(__name__)
 
 EXPIRY_INTERVAL_S = 1.0
 LAST_APPENDS_S = 1.0

@@ -36,8 +36,7 @@ from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Writer
 from penstock.storage.durations import DurationHistogram, SlowCommitStats
 
-_log = logging.getLogger("penstock.node.network.grpc")
-_process_log = logging.getLogger("penstock.node.main")
+_log = logging.getLogger(__name__)
 
 FATAL_EXIT_CODE = 70
 Result = TypeVar("Result")
@@ -223,4 +222,4 @@ def _hop(loop: asyncio.AbstractEventLoop, function: Callable[..., None], argumen
 
 
 def _note_hangup() -> None:
-    _process_log.warning("SIGHUP is ignored: the node reads new certificates by itself, and its settings at a restart")
+    _log.warning("SIGHUP is ignored: the node reads new certificates by itself, and its settings at a restart")

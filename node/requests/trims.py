@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Sequence
 
-_log = logging.getLogger("penstock.node.services.trims")
+_log = logging.getLogger(__name__)
 
 
 def log_trimmed(topic: str, starts: Sequence[tuple[int, int]]) -> None:

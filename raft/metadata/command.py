@@ -156,7 +156,6 @@ _SETTING_LEVELS = {one.attribute: one.feature_level for one in TOPIC_SETTINGS}
 _SETTING_LEVELS |= {"explicit": EXPLICIT_LEVEL, "lineage": LINEAGE_LEVEL}
 
 Refusal = pb.Refusal
-Result = pb.MetadataResult
 
 
 class UnknownCommandError(Exception):

@@ -21,7 +21,7 @@ from penstock.client import (
 )
 from penstock.client.blocking.generate import blocking_admin
 from penstock.client.blocking.loop_thread import EventLoopThread
-from penstock.client.blocking.producer import HANDOVER_RECORDS
+from penstock.client.blocking.record_sender import HANDOVER_RECORDS
 from tests.client.conftest import ServedCluster
 
 P0 = TopicPartition("orders", 0)
@@ -141,7 +141,7 @@ def test_many_threads_share_a_producer(served: ServedCluster) -> None:
 
 
 def test_the_hand_over_is_bounded(served: ServedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.blocking.producer.HANDOVER_RECORDS", 10)
+    monkeypatch.setattr("penstock.client.blocking.record_sender.HANDOVER_RECORDS", 10)
     served.cluster.create("orders")
     with blocking.Producer(served.cluster.bootstrap()) as producer:
         full = False

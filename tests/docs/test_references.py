@@ -11,10 +11,10 @@ from docs.site import reference
 from penstock.chaos.cli import app as chaos
 from penstock.chaos.faults.registry import FAULTS
 from penstock.client.cli import app
-from penstock.client.cli.nodes.health import ADVICE
 from penstock.client.cli.records.formatters import DEFAULTS as CONSUMER_PROPERTIES
 from penstock.client.cli.records.lines import DEFAULTS as PRODUCER_PROPERTIES
 from penstock.node.settings.config import NodeLimits, load
+from penstock.protocol.health_advice import ADVICE
 from tests.docs.repository import ROOT, texts
 
 pytestmark = pytest.mark.long

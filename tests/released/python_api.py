@@ -10,7 +10,6 @@ import inspect
 import pkgutil
 import re
 import typing
-import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from importlib.machinery import ExtensionFileLoader
@@ -82,9 +81,7 @@ def missing_imports(recorded: Mapping[str, list[str]]) -> list[str]:
     missing = []
     for name, names in recorded.items():
         try:
-            with warnings.catch_warnings():
-                warnings.simplefilter("ignore", DeprecationWarning)
-                module = import_module(name)
+            module = import_module(name)
         except ImportError as error:
             missing.append(f"{name}: {error}")
         else:

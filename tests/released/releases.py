@@ -1,6 +1,6 @@
 """The released versions, and what is recorded of each: a folder below `recorded`, which record.py has written.
 
-A record never changes. Imports nothing of Penstock, so that record.py can choose which one is imported.
+Imports nothing of Penstock, so that record.py can choose which one is imported.
 """
 
 import json
@@ -28,7 +28,7 @@ SINCE_CELERY = RELEASES[5:]
 SINCE_PRIORITIES = RELEASES[6:]
 """These have priorities, quotas of prefixes, copied users, Celery's revocations, and a backup by a wrong clock."""
 PROMISED = RELEASES[6:]
-"""Their names of Python stay. Earlier records also have internal names, which may change."""
+"""Their programs keep working. The records of earlier releases have only what their nodes stored, and its settings."""
 
 
 def read(release: str, name: str) -> Any:
@@ -42,9 +42,9 @@ def read_messages(release: str) -> FileDescriptorSet:
 
 
 def programs() -> dict[str, str]:
-    """Give the examples of all releases' documents by name, each text once."""
+    """Give the examples in the documents of the promised releases by name, each text once."""
     names: dict[str, str] = {}
-    for release in RELEASES:
+    for release in PROMISED:
         parts = re.split(r"^## (.*)$", (RECORDED / release / "programs.txt").read_text(), flags=re.MULTILINE)[1:]
         for name, text in zip(parts[::2], parts[1::2], strict=True):
             names.setdefault(text.strip().removeprefix("```python\n").removesuffix("```"), f"{release} {name}")

@@ -1,6 +1,5 @@
 """What released versions offered is still offered: imports, arguments, commands, settings, messages (see record.py)."""
 
-import importlib
 import re
 import subprocess
 import sys
@@ -11,11 +10,10 @@ from pathlib import Path
 import pytest
 
 import penstock.client
-from penstock.client.moved import MODULES, NAMES, PACKAGES
 from penstock.node.settings.config import NodeLimits, load
 from tests.released import command_lines, messages, python_api, record
 from tests.released.record import unrecorded_settings
-from tests.released.releases import FIRST, PROMISED, RECORDED, RELEASES, read, read_messages
+from tests.released.releases import PROMISED, RECORDED, RELEASES, read, read_messages
 
 pytestmark = pytest.mark.long
 
@@ -30,12 +28,12 @@ def test_every_class_method_and_argument_is_there(release: str) -> None:
     assert not python_api.missing_api(read(release, "api.json"))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", PROMISED)
 def test_every_command_and_flag_is_there(release: str) -> None:
     assert not command_lines.missing_commands(read(release, "commands.json"))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", PROMISED)
 def test_every_message_field_and_call_is_there(release: str) -> None:
     assert not messages.missing_messages(read_messages(release))
 
@@ -124,7 +122,7 @@ def test_what_is_taken_away_is_noticed() -> None:
     ]
     imports = {"penstock.client.errors": ["LateError"], "penstock.client.archive": []}
     assert len(python_api.missing_imports(imports)) == 2
-    commands = deepcopy(read(FIRST, "commands.json"))
+    commands = deepcopy(read(PROMISED[0], "commands.json"))
     commands["penstock topic list"]["--prefix"] = "value"
     commands["penstock topic list"]["--watch"] = "value"
     del commands["penstock completion"]["argument 1"]
@@ -157,51 +155,3 @@ def test_which_signatures_take_the_calls_of_others(was: str, now: str, *, works:
 def test_a_compiled_function_counts_as_its_twin_in_python() -> None:
     assert python_api.difference("def (a)", "def ") is None
     assert python_api.difference("class (a)", "def ") is not None
-
-
-@pytest.mark.parametrize("old", MODULES)
-def test_an_old_path_gives_the_module_at_the_new_one(old: str) -> None:
-    sys.modules.pop(f"penstock.client.{old}", None)
-    with pytest.warns(DeprecationWarning, match=rf"penstock\.client\.{MODULES[old]}\b") as warned:
-        found = importlib.import_module(f"penstock.client.{old}")
-    assert found is importlib.import_module(f"penstock.client.{MODULES[old]}")
-    assert found.__spec__ is not None
-    assert found.__spec__.name == found.__name__  # reloading it works
-    assert len(warned) == 1
-
-
-def test_no_old_name_replaces_a_name_of_today() -> None:
-    """Old names are set on today's modules, where two modules that were joined may have had the same one."""
-    program = (
-        "import importlib, pkgutil\n"
-        "from penstock.client.moved import MODULES, NAMES\n"
-        "today = {new: importlib.import_module(f'penstock.client.{new}') for new in MODULES.values()}\n"
-        "before = [(module, *item) for module in today.values() for item in vars(module).items()]\n"
-        "old = {path: importlib.import_module(f'penstock.client.{path}') for path in NAMES}\n"
-        "print([name for module, name, value in before if getattr(module, name) is not value])\n"
-        "at = lambda place: pkgutil.resolve_name(f'penstock.client.{place}')\n"
-        "print([name for path in old for name, new in NAMES[path].items() if at(f'{path}:{name}') is not at(new)])\n"
-    )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert done.stdout.split() == ["[]", "[]"], done.stderr
-
-
-def test_no_old_path_hides_a_module() -> None:
-    modules = {name.removeprefix("penstock.client.") for name in python_api.modules_below("penstock.client")}
-    assert not modules & {*MODULES, *PACKAGES, *NAMES}
-
-
-def test_old_paths_work_in_every_form_of_import() -> None:
-    """In a process of its own, as imports are remembered; the warning names the line that imports."""
-    program = (
-        "import penstock.client.devcluster as runner\n"
-        "from penstock.client import fetcher\n"
-        "from penstock.client.group.watchdog import Watchdog\n"
-        "from penstock.client.options import ConsumerConfig, ProducerConfig\n"
-        "import penstock.client.local.cluster, penstock.client.consumer.fetcher\n"
-        "assert runner is penstock.client.local.cluster and fetcher is penstock.client.consumer.fetcher\n"
-    )
-    done = subprocess.run([sys.executable, "-W", "always", "-c", program], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert done.stderr.count("DeprecationWarning") == 4
-    assert all(f"<string>:{line}: DeprecationWarning" in done.stderr for line in range(1, 5))

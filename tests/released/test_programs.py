@@ -29,7 +29,7 @@ from tests.nodes import formatted, running
 from tests.refusing import REFUSING
 from tests.released.defaults import defaults
 from tests.released.released_code import unpack_code
-from tests.released.releases import FIRST, RELEASES
+from tests.released.releases import PROMISED
 
 pytestmark = pytest.mark.long
 
@@ -56,22 +56,21 @@ class Program(NamedTuple):
 
     file: Path
     releases: str
-    today: str = ""
     cluster: str = "shared"
 
 
 PROGRAMS = [
-    Program(file, **dict(re.findall(r"^# (releases|today|cluster): (.*)$", file.read_text(), re.MULTILINE)))
+    Program(file, **dict(re.findall(r"^# (releases|cluster): (.*)$", file.read_text(), re.MULTILINE)))
     for file in sorted(FOLDER.iterdir())
     if file.suffix in {".py", ".sh"} and file.name not in SHARED
 ]
 
 
-def new_plan(*, has_kafka: bool) -> ClusterPlan:
+def new_plan() -> ClusterPlan:
     ports = free_ports(9)
     plan = make_plan(ports[:6], limits=CALM | {"offsets_topic_partitions": 2})
     nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[6:], strict=True))
-    return replace(plan, nodes=nodes) if has_kafka else plan
+    return replace(plan, nodes=nodes)
 
 
 def failure_of(program: Program, folder: Path, environment: Mapping[str, str]) -> str:
@@ -97,15 +96,14 @@ def failure_of(program: Program, folder: Path, environment: Mapping[str, str]) -
 
 
 def check(programs: Sequence[Program], cluster: DevCluster, folder: Path, code: Path | None = None) -> None:
-    """Run the programs with a release's code, or with today's and the variable that their headers name."""
+    """Run the programs with a release's code, or with today's."""
     (folder / "bin").mkdir()
     for name, module in COMMANDS.items():
         (command := folder / "bin" / name).write_text(
             f'#!/bin/sh\nexec "{sys.executable}" -Pc "from {module} import main; main()" "$@"\n'
         )
         command.chmod(0o755)
-    environment = {name: value for name, value in os.environ.items() if name != "PENSTOCK_COMPAT"}
-    environment |= {"PENSTOCK_BOOTSTRAP": ",".join(node.client for node in cluster.plan.nodes)}
+    environment = os.environ | {"PENSTOCK_BOOTSTRAP": ",".join(node.client for node in cluster.plan.nodes)}
     environment |= {"KAFKA_BOOTSTRAP": cluster.bootstrap, "NOWHERE": REFUSING}
     environment |= {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}"} | ({"PYTHONPATH": str(code)} if code else {})
 
@@ -115,8 +113,7 @@ def check(programs: Sequence[Program], cluster: DevCluster, folder: Path, code: 
             producer.send_and_wait(topic, b"record")
 
     def run(program: Program) -> str:
-        variables = {} if code else dict(pair.split("=") for pair in program.today.split())
-        return failure_of(program, folder, environment | variables)
+        return failure_of(program, folder, environment)
 
     with ThreadPoolExecutor(AT_ONCE) as threads:
         # The workers, which wait longest, are last by name and begin first.
@@ -130,28 +127,24 @@ def check(programs: Sequence[Program], cluster: DevCluster, folder: Path, code: 
 
 
 def test_each_release_has_programs_and_each_program_a_release() -> None:
-    assert {release for program in PROGRAMS for release in program.releases.split()} == set(RELEASES)
+    assert {release for program in PROGRAMS for release in program.releases.split()} == set(PROMISED)
     assert all(program.releases.split() for program in PROGRAMS)
-
-
-def test_only_programs_of_0_12_need_a_variable() -> None:
-    assert {(each.releases, each.today) for each in PROGRAMS if each.today} == {("ab8de40", "PENSTOCK_COMPAT=0.12")}
 
 
 @pytest.mark.timeout(2 * TIMEOUT_S)
 def test_the_programs_of_all_releases_work_today(tmp_path: Path) -> None:
-    with running(formatted(tmp_path / "cluster", new_plan(has_kafka=True))) as cluster:
+    with running(formatted(tmp_path / "cluster", new_plan())) as cluster:
         check(PROGRAMS, cluster, tmp_path)
     shutil.rmtree(cluster.home)
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(2 * TIMEOUT_S)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", PROMISED)
 def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: str) -> None:
     """Client, command line and nodes are those of the release."""
     code = unpack_code(tmp_path / "released", release)
-    plan = new_plan(has_kafka=release != FIRST)
+    plan = new_plan()
     with running(DevCluster.create(tmp_path / "cluster", plan, ("env", f"PYTHONPATH={code}", *PENSTOCKD))) as cluster:
         check([each for each in PROGRAMS if release in each.releases.split()], cluster, tmp_path, code)
     shutil.rmtree(cluster.home)
@@ -159,7 +152,7 @@ def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: st
 
 def test_only_the_listed_defaults_differ_from_the_latest_release(tmp_path: Path) -> None:
     """The programs show what defaults do. This finds a change in one that no program uses."""
-    path = os.pathsep.join(map(str, (unpack_code(tmp_path, RELEASES[-1]), FOLDER.parents[2])))
+    path = os.pathsep.join(map(str, (unpack_code(tmp_path, PROMISED[-1]), FOLDER.parents[2])))
     command = [sys.executable, "-Pm", "tests.released.defaults"]
     released = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": path}))
     assert released["penstock.client.Producer.__init__(acks)"] == released["penstock produce --acks"] == "'all'"

@@ -1,4 +1,4 @@
-"""Nodes of today serve what the first release left on its disks, and the programs written against any release."""
+"""Nodes of today serve what the first release left on its disks, and the programs of the promised releases."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ from penstock.client import CommittedOffset, Record, TopicPartition, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.nodes import running
 from tests.released.left_data import unpack
-from tests.released.releases import FIRST, RELEASES, programs, read
+from tests.released.releases import FIRST, PROMISED, programs, read
 from tests.released.stub_program import StubProgram
 
 FOUND = read(FIRST, "data.json")
@@ -87,7 +87,7 @@ def test_a_group_goes_on_where_it_was(boot: str) -> None:
         assert {partition: found.offset for partition, found in admin.group_offsets("billing").items()} == ends
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", PROMISED)
 def test_a_program_with_released_stubs_produces_and_consumes(boot: str, release: str) -> None:
     program = StubProgram(boot.partition(",")[0], f"stubs-{release}", release)
     assert program.publish([b"one", b"two", b"three"]) == [0, 1, 2]
@@ -99,7 +99,6 @@ class _ShownEnough(Exception):  # noqa: N818  no error: how an endless program e
     """The program has printed a record."""
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_a_released_program_runs(boot: str, tmp_path: Path, name: str) -> None:
     """Each with topics and a group of its own."""

@@ -12,7 +12,6 @@ from penstock.client.admin import Admin, queues, quotas
 from penstock.client.backup.calls.leaders import BackupLeaders
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.plans.backup_plan import ResumePosition
-from penstock.client.consumer.consume_stream import METHOD
 from penstock.client.consumer.cursor import NO_EPOCH
 from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
 from penstock.client.errors import RequestTimeoutError, UnavailableError, is_retriable, is_unknown
@@ -486,8 +485,3 @@ def _portions(entries: Iterable[bytes]) -> Iterable[list[bytes]]:
         portion.append(entry)
     if portion:
         yield portion
-
-
-# Former names, which programs may still import.
-Cluster = BackupAdmin
-CONSUME_METHOD = METHOD

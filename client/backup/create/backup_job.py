@@ -21,14 +21,10 @@ from penstock.client.backup.calls.reports import RunReporter
 from penstock.client.backup.create import positions
 from penstock.client.backup.create.attempt import BackupAttempt
 from penstock.client.backup.create.destination import BackupDestination
-from penstock.client.backup.create.log_saver import ATTEMPTS as ATTEMPTS
-from penstock.client.backup.create.position_saver import GROUPS_AT_ONCE as GROUPS_AT_ONCE
-from penstock.client.backup.create.position_saver import QUEUES_AT_ONCE as QUEUES_AT_ONCE
 from penstock.client.backup.create.position_saver import PositionSaver
 from penstock.client.backup.create.progress import BackupProgress as BackupProgress
 from penstock.client.backup.create.progress import PacedLogReader
 from penstock.client.backup.create.restore_point import NoRestorePointError, RestorePointFinder
-from penstock.client.backup.create.topic_saver import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
 from penstock.client.backup.create.topic_saver import TopicSaver, leader_of
 from penstock.client.backup.errors import BackupError, some
 from penstock.client.backup.formats.backup_format import (

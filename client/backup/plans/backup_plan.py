@@ -183,12 +183,6 @@ def segments_without_room(
     return due
 
 
-def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:
-    """Return the name of the last backup of each day, by UTC, for the latest days that have a backup."""
-    last = {one.created_ms // DAY_MS: one.name for one in sorted(manifests, key=lambda manifest: manifest.name)}
-    return list(last.values())[-days:] if days else []
-
-
 def unneeded_in_tiers(stored: Iterable[str], needed: Collection[str], cluster: ListTiersResponse) -> list[str]:
     """Return the objects of tiers that nobody needs, and that nobody will need again (rule 100).
 

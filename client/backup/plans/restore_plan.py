@@ -10,10 +10,8 @@ from penstock.client.backup.formats.backup_format import (
     BackupSegment,
     GroupOffsetBackup,
     LostOffsets,
-    OffsetGap,
     PartitionBackup,
     TopicBackup,
-    empty_batches,
 )
 from penstock.client.backup.plans import letter_topics
 from penstock.client.backup.plans.backup_plan import absent, chosen
@@ -21,8 +19,7 @@ from penstock.client.copying.replicas import min_insync_of_copy
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.dead_letter_rules import origin_topic
-from penstock.protocol.health_advice import ATTACHING
-from penstock.protocol.health_advice import SKIPPING as SKIPPING
+from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.lineage import LineageGap, TopicLineage
 from penstock.protocol.payload import check_payload
 
@@ -179,14 +176,6 @@ def offsets_for(
             renamed = GroupOffsetBackup(one.group, names[one.topic], one.partition, one.offset, one.metadata)
             groups.setdefault(one.group, []).append(renamed)
     return groups
-
-
-def fillers(partition: PartitionBackup, log_end: int) -> Iterator[data_pb2.StoredBatch]:
-    """Yield empty batches from the end of the log to where the first segment begins.
-
-    They keep the records at their original offsets. The restore finally trims them, so the log starts where it did.
-    """
-    return empty_batches(OffsetGap(log_end, partition.segments[0].start if partition.segments else partition.end))
 
 
 def missing(partition: PartitionBackup, log_end: int) -> list[BackupSegment]:

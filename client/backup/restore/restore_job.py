@@ -19,7 +19,6 @@ from typing import NamedTuple
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import NAMED as NAMED
 from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact, some
 from penstock.client.backup.formats.backup_format import (
     MAX_EARLIER,
@@ -59,7 +58,7 @@ from penstock.client.backup.plans.restore_plan import (
 )
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.backup_choice import BackupBefore, latest_of_other_cluster
-from penstock.client.backup.restore.backup_reader import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
+from penstock.client.backup.restore.backup_reader import PARTITIONS_AT_ONCE
 from penstock.client.backup.restore.backup_reader import BackupReader as BackupReader
 from penstock.client.backup.restore.metadata_restore import MetadataRestore
 from penstock.client.backup.restore.queue_restore import QueueRestore, queue_names, surviving_letter_topics

@@ -15,7 +15,6 @@ from penstock.client import PenstockError
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, error_document, say, show
 from penstock.client.cli.common.typed import is_typed
 from penstock.client.cli.settings import Settings
-from penstock.client.compat import Former
 
 ACKS = {"none": "none", "0": "none", "leader": "leader", "1": "leader", "all": "all", "-1": "all"}
 COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -51,8 +50,7 @@ def confirm_on_terminal(settings: Settings, question: str) -> None:
 
 def confirm_if_typed(settings: Settings, question: str) -> None:
     """Ask for confirmation if a person has typed the command. A script is not asked, even on a terminal."""
-    if not settings.yes and not Former.ASKS_NOTHING.applies and is_typed():
-        say(f"{Former.ASKS_NOTHING.hint}; neither does it with --yes.")
+    if not settings.yes and is_typed():
         confirm(settings, question)
 
 

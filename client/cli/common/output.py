@@ -11,7 +11,6 @@ from rich.cells import cell_len
 
 from penstock.client import Admin, PenstockError
 from penstock.client.cli.common.acl_text import hint
-from penstock.client.cli.common.terminal import accept_all_characters as accept_all_characters
 from penstock.client.cli.common.terminal import has_all_characters, unguarded
 from penstock.client.cli.settings import AnyAdmin, Format, Settings
 from penstock.protocol.printable import printable as printable

@@ -13,8 +13,9 @@ from typing import Annotated, Any
 import typer
 
 from penstock.client import InvalidRequestError
+from penstock.client.cli.options import checked_mapping
 from penstock.client.cli.security import combined
-from penstock.client.cli.settings import Settings, checked_mapping
+from penstock.client.cli.settings import Settings
 from penstock.client.network.connection import parse_bootstrap
 
 PREFIX = "PENSTOCK_MIRROR_"

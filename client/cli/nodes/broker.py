@@ -40,7 +40,6 @@ from penstock.client.cli.nodes.cluster import (
 )
 from penstock.client.cli.nodes.damage import check_store
 from penstock.client.cli.settings import Format, Settings, command
-from penstock.client.compat import Former
 from penstock.protocol.reasons import Reason
 
 # ---- For `penstock broker compact-store`: waits while a node copies its store, and shows the result.
@@ -170,8 +169,6 @@ def list_(settings: Settings) -> int:
         table = brokers_table(cluster.brokers, cluster.controller)
         rows = [(*row, *_store_cells(node_usage)) for row, node_usage in zip(table.rows, usages, strict=True)]
         table = OutputTable((*table.columns, *STORE_COLUMNS), rows)
-        if Former.FEWER_COLUMNS.applies:
-            table = OutputTable(table.columns[:-1], [row[:-1] for row in rows])
         table = with_commits(table, cluster.brokers)
         show(settings, document, with_listeners(with_machines(table, cluster.brokers), cluster.brokers))
         return EXIT_OK

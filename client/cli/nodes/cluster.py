@@ -26,7 +26,6 @@ from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALT
 from penstock.client.cli.common.reassignments import POLL_S, Wait, throttle_text
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.nodes.health import (
-    advice_for,
     advice_lines,
     as_dev,
     as_seen_here,
@@ -34,16 +33,16 @@ from penstock.client.cli.nodes.health import (
     health_table,
     is_through_tunnel,
     with_advice,
-    with_reach_judged,
+    with_unreachable_as_warnings,
     without_controller,
 )
 from penstock.client.cli.nodes.kafka_ports import unreachable_kafka_ports
 from penstock.client.cli.nodes.shared_addresses import shared_address_notes
 from penstock.client.cli.nodes.upgrade_notes import HEADING, upgrade_notes
 from penstock.client.cli.settings import Format, Settings, command, dev_cluster
-from penstock.client.compat import Former
 from penstock.client.network.connection import parse_bootstrap
 from penstock.protocol.address import address_text, without_protocol
+from penstock.protocol.health_advice import advice_for
 from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason
 
@@ -193,7 +192,7 @@ def health(
         report = as_seen_here(report, usage, ports, behind_proxy=behind_proxy)
         bootstrap = [without_protocol(one) for one in parse_bootstrap(settings.servers())]
         is_tunnel = not behind_proxy and is_through_tunnel(brokers, usage, bootstrap, settings.addresses)
-        report = as_dev(with_reach_judged(report, only_warns=is_tunnel or Former.ONLY_WARNS.applies), dev_cluster())
+        report = as_dev(with_unreachable_as_warnings(report) if is_tunnel else report, dev_cluster())
         table_of = _each if settings.format is Format.TSV else health_table
         table = table_of(report.problems)
         count = len(table.rows)
@@ -341,8 +340,7 @@ def restart_check(
     target = node_or_machine(node, machine)
     if release and (settings.dry_run or renew):
         raise typer.BadParameter(f"{'--renew' if renew else '--dry-run'} does not apply to --release")
-    reserve = not settings.dry_run and (renew or not Former.ONLY_LOOKS.applies)
-    options = {"reserve": reserve, "renew": renew, "allow_under_min_isr": allow_under_min_isr}
+    options = {"reserve": not settings.dry_run, "renew": renew, "allow_under_min_isr": allow_under_min_isr}
 
     async def give_up(admin: Admin) -> int:
         released = await admin.release_downtime(node or 0, machine=machine or "")

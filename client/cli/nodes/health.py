@@ -7,20 +7,11 @@ from typing import NamedTuple
 from penstock.client import BrokerDescription, BrokerUsage, HealthProblem, HealthReport
 from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.common.times import duration_text
-from penstock.client.compat import Former
 from penstock.client.errors import RequestTimeoutError, UnavailableError
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.address import address_text
-from penstock.protocol.health_advice import ADVICE as ADVICE
-from penstock.protocol.health_advice import Advice as Advice
-from penstock.protocol.health_advice import advice_for as advice_for
-from penstock.protocol.health_advice import advice_for_all, details_of, text_for
+from penstock.protocol.health_advice import ADVICE, Advice, advice_for_all, details_of, text_for
 from penstock.protocol.health_lines import health_lines
-
-
-def health_rows(problems: Iterable[HealthProblem]) -> Sequence[tuple[str, str]]:
-    """Return reason and text of each line, in the order of the problems."""
-    return [(line.reason, line.text) for line in health_lines(problems)]
 
 
 def health_table(problems: Iterable[HealthProblem]) -> OutputTable:
@@ -119,14 +110,13 @@ def is_through_tunnel(
     return len(answering) == 1 and is_bootstrap and len(failed) > 1 and given.isdisjoint(map(addresses.get, failed))
 
 
-def with_reach_judged(report: HealthReport, *, only_warns: bool) -> HealthReport:
-    """Make warnings of the nodes that cannot be reached from here, or else say how a script gets that."""
+def with_unreachable_as_warnings(report: HealthReport) -> HealthReport:
+    """Make warnings of the nodes that cannot be reached from here."""
     unreachable = [one for one in report.problems if one.reason == "BROKER_UNREACHABLE"]
+    if not unreachable:
+        return report
     others = tuple(one for one in report.problems if one not in unreachable)
-    if only_warns and unreachable:
-        return replace(report, healthy=not others, problems=others, warnings=(*report.warnings, *unreachable))
-    hinted = [replace(one, message=f"{one.message}. {Former.ONLY_WARNS.hint}") for one in unreachable]
-    return replace(report, problems=(*others, *hinted))
+    return replace(report, healthy=not others, problems=others, warnings=(*report.warnings, *unreachable))
 
 
 # ---- The advice for each problem.

@@ -30,15 +30,12 @@ from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.records.input.encoding import Encoders, encoded, encoders_of, latest_ids, refusing_plain
 from penstock.client.cli.records.input.entries import (
-    ENTRIES_A_BATCH,
     ColumnMapping,
     InputError,
     InputProgress,
     InputRecord,
     batches,
 )
-from penstock.client.cli.records.input.source import CHUNK_BYTES as CHUNK_BYTES
-from penstock.client.cli.records.input.source import CHUNKS_AHEAD as CHUNKS_AHEAD
 from penstock.client.cli.records.input.source import STDIN, InputFormat, InputSource, ahead, size_of
 from penstock.client.cli.records.input.text import BINARY, check_encoding
 from penstock.client.cli.records.lines import ESCAPES, LineParser, PropertyError
@@ -404,8 +401,6 @@ def _field(name: str, data: bytes | None) -> dict[str, str | None]:
 
 # ---- The command and its options.
 
-RECORDS_A_TURN = ENTRIES_A_BATCH
-"""How many records are sent before the event loop runs other tasks."""
 _MAY_BE_CSV = (InputFormat.CSV, InputFormat.AUTO)
 
 

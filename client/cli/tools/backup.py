@@ -47,7 +47,6 @@ from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import parse_duration, time_text
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.tools.backup_reports import register_unregister
-from penstock.client.cli.tools.backup_service import RETRY_MS as RETRY_MS
 from penstock.client.cli.tools.backup_service import repeat
 from penstock.client.cli.tools.backup_times import before_fields, before_option, time_cell
 from penstock.protocol.printable import printable

@@ -117,8 +117,3 @@ class DeletionEstimate:
             self._lines.append(f"up to {count:,} of {sum(sizes.values()):,} bytes, by the size of the partitions{more}")
         if len(sizes) < len(leaders):
             self._why_unknown = f"no leader tells the size of {len(self.planned.partitions) - len(sizes)} partition(s)"
-
-
-async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
-    """Return a warning of what the `planned` settings delete, or None if they delete no more than the present ones."""
-    return (await DeletionEstimate.of(admin, planned)).warning

@@ -114,8 +114,3 @@ def _fail(entries: Iterable[_QueuedCommit], partition: TopicPartition, error: Pe
     for entry in entries:
         if partition in entry.offsets:
             entry.errors.setdefault(partition, error)
-
-
-# Former names, which programs may still import.
-CommitBatch = OffsetCommitBatch
-CommitQueue = OffsetCommitQueue

@@ -284,9 +284,3 @@ def _commit(connection: BrokerConnection) -> object:
 
 def _stage(connection: BrokerConnection) -> object:
     return connection.groups.StageOffsets
-
-
-# Former names, which programs may still import.
-Commits = OffsetCommitter
-CommitsDependencies = OffsetCommitterOwner
-Committer = MemberGeneration

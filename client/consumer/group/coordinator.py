@@ -227,7 +227,3 @@ class GroupJoinStream:
                 await call.done_writing()  # also if the core wants the next stream already
                 return
             await self._wake.wait()
-
-
-# Former names, which programs may still import.
-Coordinator = CoordinatorFinder

@@ -599,11 +599,6 @@ def _subscription(subscribed: TopicSubscription, denied: frozenset[str] = frozen
     return pb.Subscription(topics=topics, pattern=subscribed.pattern)
 
 
-# Former names, which programs may still import.
-MemberCore = GroupMemberCore
-Phase = MembershipPhase
-
-
 def _is_beyond_quota(error: PenstockError) -> bool:
     """Return whether the quota of a prefix has refused the group. Waiting would not help: the team must make room."""
     return error.reason is Reason.GROUP_FULL and "prefix" in error.metadata

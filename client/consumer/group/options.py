@@ -109,7 +109,3 @@ def split(options: Mapping[str, Any]) -> tuple[dict[str, Any], GroupConfig | Non
     if non_default_names:
         raise invalid(f"{', '.join(non_default_names)} can be set in a group only: give group=..., or leave that out")
     return other_options, None
-
-
-# Former names, which programs may still import.
-Subscribed = TopicSubscription

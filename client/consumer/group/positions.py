@@ -255,7 +255,3 @@ class ConsumerPositions:
         if partitions is None:
             return list(self._states.items())
         return [(partition, self._states[partition]) for partition in partitions if partition in self._states]
-
-
-# Former names, which programs may still import.
-Positions = ConsumerPositions

@@ -464,7 +464,3 @@ class ConsumerGroupReader:
             for partition, latest in still_due.items()
             if self.positions.tenure(partition) is tenures.get(partition) and points[partition].offset <= latest.offset
         }
-
-
-# Former names, which programs may still import.
-GroupReader = ConsumerGroupReader

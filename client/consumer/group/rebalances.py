@@ -573,10 +573,3 @@ def log_failures(errors: dict[TopicPartition, PenstockError]) -> None:
         by_cause.setdefault(str(error), []).append(partition)
     for cause, partitions in by_cause.items():
         _LOG.warning("not committed: %s: %s", names(partitions), cause)
-
-
-# Former names, which programs may still import.
-GivenUp = UncommittedRevocation
-Rebalances = RebalanceHandler
-RebalancesDependencies = RebalanceHandlerDependencies
-RebalancesOwner = RebalanceHandlerOwner

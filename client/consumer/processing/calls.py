@@ -160,7 +160,3 @@ class TracingHandlerInvoker(HandlerInvoker):
         """See HandlerInvoker."""
         with self._tracing.processing(record, self._group):
             await super().call(record, on_awaitable, wait)
-
-
-# Former names, which programs may still import.
-HandlerCalls = HandlerInvoker

@@ -536,8 +536,3 @@ class ProcessingCounters:
         return ProcessingStatistics(
             self.processed, self.failed, self.retried, self.skipped, self.dead_lettered, self.lost, running, in_flight
         )
-
-
-# Former names, which programs may still import.
-Limits = ProcessingLimits
-ProcessingCore = RecordScheduler

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypeAlias
 
 from penstock.client.checks import between, invalid, one_of
 from penstock.client.consumer.processing.policies import DeadLetter, Policy, Retry, Skip, Stop
@@ -20,23 +20,6 @@ STOP = Stop()
 MAX_TIMEOUT_MS = 7 * 86_400_000
 CLEANUP_MS = 1_500
 """After `stop_timeout_ms`, cancelled handlers get this long to end, and the last settlements of jobs as long again."""
-
-
-class ProcessOptions(TypedDict, total=False):
-    """The settings of process() in a dictionary: `consumer.process(handler, **options)`."""
-
-    concurrency: int
-    parse: Parse | None
-    on_failure: Policy | None
-    max_in_flight: int
-    commit_interval_ms: int
-    keyless: Literal["partition", "any"]
-    cancel_lost: bool
-    tracing: bool
-    job_timeout_ms: int | None
-    stop_timeout_ms: int | None
-    context: Literal["call", "worker"]
-    alter_queue: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -247,7 +247,3 @@ def _encode(text: str) -> bytes:
 def _tail(text: str, size: int) -> str:
     """Return the end of the text, at most `size` bytes, because a stack trace names the cause at its end."""
     return _encode(text)[-size:].decode(errors="ignore")
-
-
-# Former names, which programs may still import.
-Again = RetryDecision

@@ -11,7 +11,6 @@ from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from penstock.client.checks import invalid
-from penstock.client.compat import Former
 from penstock.client.consumer import seen_notes
 from penstock.client.consumer.callables import check_runs
 from penstock.client.consumer.cursor import PartitionCursor
@@ -112,11 +111,9 @@ class RecordProcessor:
             make_calls = partial(self._make_invoker, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
         caller, between, self._between = self.calling_thread or asyncio.current_task(), self._between, None
-        if Former.FORGETS_STOP.applies:
-            self.must_stop = False
-        elif self.must_stop or (between is not None and between.count_for(caller)):
+        if self.must_stop or (between is not None and between.count_for(caller)):
             self.must_stop = True
-            _LOG.info("process() ends at once, because stop() was called before it. %s", Former.FORGETS_STOP.hint)
+            _LOG.info("process() ends at once, because stop() was called before it")
         self._loop, self._run = asyncio.get_running_loop(), run
         try:
             if letters is not None:
@@ -188,8 +185,7 @@ class RecordProcessor:
     def _make_invoker(
         self, handler: Handler, config: ProcessConfig, group: str, decode: Decode | None
     ) -> HandlerInvoker:
-        has_default_deadline = self._dependencies.queue() is not None and not Former.FINISHES.applies
-        has_deadline = config.stop_timeout_ms is not None or has_default_deadline
+        has_deadline = config.stop_timeout_ms is not None or self._dependencies.queue() is not None
         arguments = (handler, config.parse, config.concurrency, decode, has_deadline)
         tracing = self._dependencies.tracing() if config.tracing else None
         return HandlerInvoker(*arguments) if tracing is None else TracingHandlerInvoker(tracing, group, *arguments)
@@ -349,8 +345,3 @@ def processor_of(
         lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing, queue, finished
     )
     return RecordProcessor(ConsumerRecordSource(reading, poll, commit, group), dependencies)
-
-
-# Former names, which programs may still import.
-Processor = RecordProcessor
-ProcessorDependencies = RecordProcessorDependencies

@@ -13,8 +13,6 @@ Invariants:
   are a handler that exits (see `_stop_at`), and a job that a node of 0.21 would drop (see `_would_be_dropped`).
 - A job keeps its lease while its handler runs, unless it is given up or the handler is left behind at the end.
 - No job runs twice at a time in this process.
-
-A program for 0.12 can ask for other rules: see `Former`.
 """
 
 import asyncio
@@ -25,17 +23,15 @@ import sys
 import traceback
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import replace
 from enum import IntEnum
 from typing import TypeAlias
 
 from penstock.client.checks import between, invalid
-from penstock.client.compat import Former
 from penstock.client.consumer.processing.calls import HandlerInvoker, UnwantedError
 from penstock.client.consumer.processing.core import ProcessingStatistics
 from penstock.client.consumer.processing.failures import failure_of, report_skipped, stopped_at
 from penstock.client.consumer.processing.handler_run import Attempt, Cause, HandlerRun, Phase
-from penstock.client.consumer.processing.options import CLEANUP_MS, MAX_TIMEOUT_MS, STOP, ProcessConfig
+from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
 from penstock.client.consumer.processing.policies import (
     DeadLetter,
     Failure,
@@ -128,13 +124,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         """Raises InvalidRequestError for settings that no queue can have."""
         if config.commit_interval_ms != ProcessConfig().commit_interval_ms:
             raise invalid("commit_interval_ms cannot be set for a queue: each job is settled when its handler ends")
-        if config.on_failure is None and Former.RAISES.applies:
-            config = replace(config, on_failure=STOP)
-        if config.stop_timeout_ms is None and Former.FINISHES.applies:
-            config = replace(config, stop_timeout_ms=MAX_TIMEOUT_MS)
-        self._lets_go = config.job_timeout_ms is None and Former.LETS_GO.applies
-        given = config.on_failure
-        self._policy = given if given is not None and Former.SHORT_WAITS.applies else for_queue(given)
+        self._policy = for_queue(config.on_failure)
         self._needs = reader.config.needs if config.on_failure is None else needs_of(reader.config, self._policy)
         self._needs = self._needs._replace(may_alter=config.alter_queue)
         super().__init__(config, make_calls(None if decode is None else self._decoded), reader.now_ms, TURN_MS)
@@ -226,7 +216,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         _job_of_handler.set(job)
         # A job's first four fields are its topic, partition, offset and timestamp.
         job_key = (self._reader.config.queue, job[:4])
-        if job_key in _in_handlers and not self._lets_go:
+        if job_key in _in_handlers:
             _LOG.warning("%s waits for the handler of an earlier delivery, which still runs", job.lease)
             while job_key in _in_handlers and not self._is_stopping:  # noqa: ASYNC110 - it may be of another loop
                 await asyncio.sleep(LOOK_S)
@@ -302,13 +292,10 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             _log_failure(failure, f"given up, for the dead-letter topic {action.topic!r}", is_given_up=True)
 
     def _retry(self, job: Job, failure: Failure, delay_ms: int) -> None:
-        given = self._config.on_failure
         outcome, is_given_up = self._settle_failed(job.lease, delay_ms, reason_of(failure))
         self.counters.dead_lettered += is_given_up
         self.counters.retried += not is_given_up
-        has_default_waits = self._policy is not given
-        former = Former.RAISES if given is None else Former.SHORT_WAITS if has_default_waits else None
-        _log_failure(failure, outcome, former, is_given_up=is_given_up)
+        _log_failure(failure, outcome, is_given_up=is_given_up)
 
     def _stop_at(self, job: Job, failure: Failure) -> None:
         """End the run. The job is not lost for that, whatever the policy.
@@ -319,9 +306,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         lease, now_ms, reason = job.lease, self._reader.now_ms(), reason_of(failure)
         must_log = self._error is not None or not lease.is_settled  # else the error of process() reports it
         outcome, is_given_up, is_held = "put back", False, not (lease.is_settled or lease.is_lost)
-        if Former.UNCOUNTED.applies:
-            self._reader.settle(lease, UNTOUCHED, now_ms)
-        elif not isinstance(failure.error, SystemExit) or lease.is_only or self._would_be_dropped(lease):
+        if not isinstance(failure.error, SystemExit) or lease.is_only or self._would_be_dropped(lease):
             outcome, is_given_up = self._settle_failed(lease, 0, reason)
         elif lease.is_at_limit and self._reader.separation.runs_alone(lease):
             self._reader.settle(lease, GIVE_UP, now_ms, 0, reason)
@@ -329,7 +314,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         else:
             self._reader.settle(lease, AGAIN, now_ms, 0, limits.UNSETTLED_REASON)
         if must_log:
-            _log_failure(failure, outcome, Former.UNCOUNTED, is_given_up=is_given_up and is_held)
+            _log_failure(failure, outcome, is_given_up=is_given_up and is_held)
         self._fail(stopped_at(failure, ""))
 
     def _settle_failed(self, lease: Lease, delay_ms: int, reason: str) -> tuple[str, bool]:
@@ -364,7 +349,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             timeouts = (now_ms - lease.began_ms) // self._timeout_ms(lease)
             if timeouts >= 1 and not attempt.lateness:
                 attempt.context.copy().run(self._on_overdue, lease, attempt)
-            elif timeouts >= HUNG_TIMEOUTS and attempt.lateness is _Lateness.OVERDUE and not self._lets_go:
+            elif timeouts >= HUNG_TIMEOUTS and attempt.lateness is _Lateness.OVERDUE:
                 attempt.context.copy().run(self._on_hung, lease, attempt)
 
     def _on_overdue(self, lease: Lease, attempt: _JobAttempt) -> None:
@@ -374,14 +359,9 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             self._count_lost(attempt)
             attempt.interrupt(Cause.TIMEOUT)
             outcome = "it is cancelled, and the job is " + ("given up" if lease.is_last and not is_kept else "put back")
-        elif self._lets_go:
-            self._count_lost(attempt)
-            self._put_back(attempt)
-            outcome = "it cannot be cancelled, and its lease is ended"
         else:
             end = "keeps its job" if is_kept else f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
-            hint = f". {Former.LETS_GO.hint}" if self._config.job_timeout_ms is None else ""
-            outcome = f"it cannot be cancelled, and {end}{hint}"
+            outcome = f"it cannot be cancelled, and {end}"
         _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, outcome)
 
     def _on_hung(self, lease: Lease, attempt: _JobAttempt) -> None:
@@ -419,10 +399,9 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     async def _await_handlers(self) -> None:
         hung = {one for one in self._attempts if one.lateness is _Lateness.HUNG}
         await self._until(lambda: self._phase is Phase.OVERDUE or self._attempts.keys() <= hung, None)
-        hint = f". {Former.FINISHES.hint}" if self._config.stop_timeout_ms is None else ""
         for lease, attempt in self._running.items():
             if (attempt.cause is None or attempt.thread is not None) and not lease.is_settled:
-                _LOG.warning("%s has not ended within stop_timeout_ms, and comes again%s", lease, hint)
+                _LOG.warning("%s has not ended within stop_timeout_ms, and comes again", lease)
 
     def _on_abandoned(self, attempt: _JobAttempt) -> None:
         """Put the job back with a delay, so that the program can exit first."""
@@ -461,8 +440,7 @@ def _exit_caused_by(job: Job) -> SystemExit | None:
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 
-def _log_failure(failure: Failure, outcome: str, former: Former | None = None, *, is_given_up: bool = False) -> None:
-    """Log a failure, as an error if the job is given up. `former` is what a program for 0.12 would have expected."""
-    hint = "" if former is None or former.applies else f". {former.hint}"
+def _log_failure(failure: Failure, outcome: str, *, is_given_up: bool = False) -> None:
+    """Log a failure, as an error if the job is given up."""
     level = logging.ERROR if is_given_up else logging.WARNING
-    _LOG.log(level, "%s: %s%s", outcome, HandlerError(failure), hint, exc_info=failure.error)
+    _LOG.log(level, "%s: %s", outcome, HandlerError(failure), exc_info=failure.error)

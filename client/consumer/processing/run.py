@@ -418,7 +418,3 @@ def work_of_caller() -> InFlightRecord | None:
 def _not_lost(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:
     """Return the partitions that were not lost meanwhile. A lost one may have been assigned again, and then goes on."""
     return [progress.partition for progress in ending if not progress.is_lost]
-
-
-# Former names, which programs may still import.
-Processing = ProcessingLoop

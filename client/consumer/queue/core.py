@@ -310,8 +310,3 @@ class WorkerCore:
         self._taken, self.started, self._unsent, self._extensions, self._unanswered = deque(), {}, [], [], {}
         self.unstarted, self.send_ms, self._pace = 0, NEVER_MS, Pace()
         return lost
-
-
-# Former limits, which programs may still import. Those of today are in suspects.py.
-PAUSE_MS = 5_000
-ALONE_MS = 60_000

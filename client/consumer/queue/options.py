@@ -16,7 +16,7 @@ STARTS = {"earliest": pb.QUEUE_START_EARLIEST, "latest": pb.QUEUE_START_LATEST}
 MAX_AUTO_EXTEND_MS = 7 * 86_400_000
 _SHARED = ("topics", "client_id", "max_poll_interval_ms")
 """The settings of groups that queues have too."""
-_OF_LOGS = ("auto_offset_reset", "on_divergence", "check_crc", "max_response_bytes", "rack")
+_OF_LOGS = ("on_divergence", "check_crc", "max_response_bytes", "rack")
 """The settings that apply only to consumers that read partitions themselves, and so not to a queue."""
 
 

@@ -16,7 +16,7 @@ from penstock.node.cluster.controller.voter_reconciler import RaftMembershipClie
 from penstock.node.cluster.links.table import LinkTable
 from penstock.raft.errors import SubmitRefused
 
-_log = logging.getLogger("penstock.node.cluster.controller.shell")
+_log = logging.getLogger(__name__)
 
 INTERVAL_S = 0.5
 

@@ -79,9 +79,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2
 from penstock.v1 import topic_service_pb2 as v1
 
-_term_log = logging.getLogger("penstock.node.cluster.controller.controller_term")
-_log = logging.getLogger("penstock.node.cluster.controller.shell")
-_requests_log = logging.getLogger("penstock.node.cluster.controller.requests")
+_log = logging.getLogger(__name__)
 
 
 TICK_S = 0.05
@@ -166,7 +164,7 @@ class ControllerTerm:
     def _done(self, task: "asyncio.Task[None]") -> None:
         self.tasks.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
-            _term_log.error("a task of the controller failed", exc_info=error)
+            _log.error("a task of the controller failed", exc_info=error)
 
 
 class ControllerRaftClient(RaftMembershipClient, Protocol):
@@ -574,7 +572,7 @@ class Controller:
         fence = metadata.FenceNode(node_id=request.node_id, node_epoch=request.node_epoch)
         outcome = await self.submit(metadata.MetadataCommand(fence_node=fence), timeout_s)
         if not outcome.result.refusal:
-            _requests_log.info("node %d has stopped in an orderly way", request.node_id)
+            _log.info("node %d has stopped in an orderly way", request.node_id)
         return pb.LeaveResponse()
 
     async def retire_node(self, request: pb.RetireNodeRequest, timeout_s: float) -> pb.RetireNodeResponse:

@@ -20,7 +20,7 @@ from penstock.node.cluster.controller.voter_changes import (
 )
 from penstock.raft.metadata.view import MetadataCache
 
-_log = logging.getLogger("penstock.node.cluster.controller.voter_keeper")
+_log = logging.getLogger(__name__)
 
 
 class RaftMembershipClient(Protocol):

@@ -24,7 +24,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import StorageError
 
-LOG = logging.getLogger("penstock.node.coordinators.internal_log.faults")
+LOG = logging.getLogger(__name__)
 LOAD_RETRY_S = 1.0
 """The pause after a failed read, if the leadership continues."""
 PAUSE_S = 1.0

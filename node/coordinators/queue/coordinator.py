@@ -44,7 +44,7 @@ from penstock.v1 import queue_service_pb2 as v1
 from penstock.v1.consumer_service_pb2 import EarliestOffset, FoundOffset, LatestOffset, OffsetQuery
 from penstock.v1.producer_service_pb2 import PublishRequest
 
-LOG = logging.getLogger("penstock.node.coordinators.queue")
+LOG = logging.getLogger(__name__)
 Result = TypeVar("Result")
 START_SEARCH_MS = 300_000
 """For how long a queue goes on with an unfinished search for its start."""

@@ -33,7 +33,7 @@ from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER
 
-_log = logging.getLogger("penstock.node.coordinators.transaction.peer_service")
+_log = logging.getLogger(__name__)
 
 # ---- The messages
 

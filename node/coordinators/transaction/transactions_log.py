@@ -20,7 +20,7 @@ from penstock.node.partitions import AppendRequest, Done, Partition
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.errors import PenstockError
 
-LOG = logging.getLogger("penstock.node.coordinators.transaction.loading")
+LOG = logging.getLogger(__name__)
 
 
 class TransactionLogWrite:

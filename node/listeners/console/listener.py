@@ -76,7 +76,7 @@ def _preloads(folder: Path) -> bytes:
     return "\n  ".join(f'<link rel="modulepreload" href="/static/{script}">' for script in scripts).encode()
 
 
-_log = logging.getLogger("penstock.node.listeners.console.connection")
+_log = logging.getLogger(__name__)
 
 CALLS = "/api/"
 LARGE_CALLS = dict.fromkeys(("Publish", "ReadRecords", "MeasureTopics"), MAX_BODY_BYTES) | {"PurgeQueue": 4 << 20}
@@ -262,8 +262,6 @@ def _refusal(status: int, reason: Reason, message: str) -> _ConsoleResponse:
     return _ConsoleResponse(status, json.dumps({"reason": reason.name, "message": message}).encode())
 
 
-_listener_log = logging.getLogger("penstock.node.listeners.console.listener")
-
 MAX_CONNECTIONS = 200
 """The maximum number of users' connections. Above it, the oldest idle one is closed to make room for a new one."""
 
@@ -280,4 +278,4 @@ class ConsoleListener(HttpListener):
     async def start(self) -> None:
         """Open the port. Raises OSError."""
         await super().start()
-        _listener_log.info("the console is served at %s", self.url)
+        _log.info("the console is served at %s", self.url)

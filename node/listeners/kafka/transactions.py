@@ -79,7 +79,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
 from penstock.v1 import group_service_pb2 as pb
 
-_log = logging.getLogger("penstock.node.listeners.kafka.transactional")
+_log = logging.getLogger(__name__)
 REPEATS_SINCE = 2
 """A TxnOffsetCommit below this version may be from KafkaJS, which retries it only after UNKNOWN_TOPIC_OR_PARTITION."""
 KAFKAJS_END_VERSION = 1

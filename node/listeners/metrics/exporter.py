@@ -159,7 +159,7 @@ class HealthProbes:
 
 # ---- the listener
 
-_log = logging.getLogger("penstock.node.listeners.metrics_port")
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ from penstock.node.network.heavy_work import HeavyWork
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
 
-_log = logging.getLogger("penstock.node.network.budget")
+_log = logging.getLogger(__name__)
 
 FIRST_WINDOW_BYTES = 65_535
 """A client may assume this window before it has the node's settings (RFC 9113, 6.9.2)."""

@@ -29,7 +29,7 @@ from penstock.node.network.loop_grpc.messages import ENCODINGS
 from penstock.node.network.loop_grpc.options import GrpcLimits
 from penstock.node.network.loop_grpc.stream import MessageStream
 
-_log = logging.getLogger("penstock.node.network.grpc")
+_log = logging.getLogger(__name__)
 
 _OK = Code.OK
 """An alias, because looking up a member of an enum costs as much as a call."""

@@ -42,7 +42,7 @@ from penstock.protocol.text_files import FileError, read_pem
 # some clients check less than others. A renewal is refused if it is worse than the files in use. In names here, to
 # *show* a certificate is to present it, and `showing` is the verify mode that says whether a client must.
 
-_log = logging.getLogger("penstock.node.network.tls.files")
+_log = logging.getLogger(__name__)
 
 _REASONS = dict.fromkeys(("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"), "is not the key of")
 _NO_CHECK_TIME = 0x200000

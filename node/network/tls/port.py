@@ -64,7 +64,7 @@ def _has_ipv6() -> bool:
 # get no handshake. The reason is that clients reconnect after a timeout: in a long FIFO queue, the first one would
 # always be about to give up, and no client would ever get in.
 
-_log = logging.getLogger("penstock.node.network.tls.acceptor")
+_log = logging.getLogger(__name__)
 
 MAX_BEGINNING = 500
 MAX_IN_LINE = 2_000

@@ -49,8 +49,6 @@ from penstock.storage.changes import from_offset
 from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
 
-PROCESS_LOG = logging.getLogger("penstock.node.partitions.cleanup.compaction_process")
-"""Nothing logs here. The name stays because released loggers keep their names: see tests/released/loggers.txt."""
 Found = TypeVar("Found")
 LOG = logging.getLogger("penstock.node.partitions.cleanup.log_compactor")
 

@@ -8,7 +8,7 @@ from penstock.node.process.message_file import load_message, save_message
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
-LOG = logging.getLogger("penstock.node.partitions.scrub")
+LOG = logging.getLogger(__name__)
 FILE = "store-check"
 
 

@@ -28,7 +28,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import queue_service_pb2 as v1
 from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
-_log = logging.getLogger("penstock.node.coordinators.queue")
+_log = logging.getLogger(__name__)
 SPREAD_S = 2.0
 """How long a change waits for all nodes to know it. A slower node learns of it after it was confirmed."""
 _REASONS = {

@@ -101,7 +101,7 @@ class HttpQuotaThrottle:
 
 # ---- connections
 
-_connection_log = logging.getLogger("penstock.node.schemas.rest.connection")
+_log = logging.getLogger(__name__)
 
 WITH_SCHEMAS = frozenset({"subjects", "compatibility"})
 """Only a POST to these paths may have a large body."""
@@ -137,7 +137,7 @@ def _refusal(error: Exception) -> _Refusal:
     if isinstance(error, PenstockError):
         http_error = error if isinstance(error, RestError) else rest_error(error)
         return _Refusal(http_error.code, http_error.message, http_error.metadata)
-    _connection_log.error("unexpected error in the HTTP API of the schema registry", exc_info=error)
+    _log.error("unexpected error in the HTTP API of the schema registry", exc_info=error)
     return _Refusal(RestErrorCode(500, 50001), "internal error; see the node's log for details")
 
 
@@ -253,7 +253,6 @@ def _listed(items: Iterator[str]) -> Iterator[bytes]:
 
 # ---- the port
 
-_log = logging.getLogger("penstock.node.schemas.rest.listener")
 
 MAX_CONNECTIONS = 500
 """The maximum number of users' connections. Above it, the oldest idle one is closed to make room for a new one."""

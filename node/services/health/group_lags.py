@@ -25,7 +25,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import NO_LEADER, ConsumerGroupMetadata, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
-_log = logging.getLogger("penstock.node.listeners.metrics.group_lags")
+_log = logging.getLogger(__name__)
 
 ROUND_S = 10.0
 """The minimum time from the start of one round to the next."""

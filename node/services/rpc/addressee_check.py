@@ -43,8 +43,7 @@ from penstock.raft.cluster_uuid import UNKNOWN, succeeds
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
 
-_peer_log = logging.getLogger("penstock.node.services.addressee_check")
-_client_log = logging.getLogger("penstock.node.services.client_addressee_check")
+_log = logging.getLogger(__name__)
 _SERVICES = "/penstock.v1."
 PEER_SILENT_S = 60.0
 """The pause between two log lines about calls for another node, since all nodes keep probing a wrong address."""
@@ -55,7 +54,7 @@ class PeerTargetCheckInterceptor(grpc.aio.ServerInterceptor):
 
     def __init__(self, own: Callable[[], NodeAddressee]) -> None:
         self._own = own
-        self._complaints = RateLimitedLogger(_peer_log, PEER_SILENT_S)
+        self._complaints = RateLimitedLogger(_log, PEER_SILENT_S)
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
@@ -138,7 +137,7 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
 
     def __init__(self, own: Callable[[], NodeAddressee]) -> None:
         self._own = own
-        self._complaints = RateLimitedLogger(_client_log)
+        self._complaints = RateLimitedLogger(_log)
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails

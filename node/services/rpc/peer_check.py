@@ -18,7 +18,7 @@ from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.tls import PeerTlsSettings
 
-_log = logging.getLogger("penstock.node.services.peer_check")
+_log = logging.getLogger(__name__)
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]

@@ -17,7 +17,7 @@ from penstock.node.network.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
 
-_log = logging.getLogger("penstock.node.services.status")
+_log = logging.getLogger(__name__)
 
 _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
 

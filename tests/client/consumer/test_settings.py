@@ -10,7 +10,7 @@ import pytest
 from penstock.client import Consumer, InvalidRequestError, RebalanceListener, Skip, Timestamp, blocking
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.options import ConsumerConfig, ConsumerOptions
-from penstock.client.consumer.processing.options import ProcessConfig, ProcessOptions
+from penstock.client.consumer.processing.options import ProcessConfig
 from tests.refusing import REFUSING
 
 FACES = pytest.mark.parametrize("face", [Consumer, blocking.Consumer], ids=["asyncio", "blocking"])
@@ -68,7 +68,7 @@ def test_each_setting_is_an_explicit_parameter_with_its_type_and_default(face: t
 @FACES
 def test_each_setting_arrives(face: Any) -> None:
     consumer = face(REFUSING, **OTHERS)
-    assert set(OTHERS) == set(settings_of(face)) - {"auto_offset_reset"}
+    assert set(OTHERS) == set(settings_of(face))
     for name, value in OTHERS.items():
         holder = consumer.group_config if hasattr(consumer.group_config, name) else consumer.config
         assert getattr(holder, name) == value, name
@@ -85,12 +85,12 @@ def test_a_wrong_setting_is_refused_by_name(face: Any) -> None:
 @FACES
 def test_process_has_explicit_parameters_too(face: Any) -> None:
     settings, hints = settings_of(face.process), get_type_hints(face.process)
-    assert {name: hints[name] for name in settings} == get_type_hints(ProcessOptions)
+    assert {name: hints[name] for name in settings} == get_type_hints(ProcessConfig)
     assert ProcessConfig(**settings) == ProcessConfig()
 
 
 async def test_each_setting_of_process_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
-    options: ProcessOptions = {
+    options = {
         "concurrency": 2,
         "parse": str,
         "on_failure": Skip(),

@@ -10,7 +10,6 @@ from penstock.client.records import Position
 from tests.client.conftest import ServedCluster
 from tests.client.consumer.test_consumer import P0, P1, fill, read
 from tests.client.reference_server import Cluster
-from tests.refusing import REFUSING
 
 NO_START = "assign it with a start"
 
@@ -132,24 +131,6 @@ async def test_nothing_is_skipped_unasked(cluster: Cluster, start: Start | None)
         with pytest.raises(OffsetOutOfRangeError, match="OFFSET_BELOW_START"):
             await consumer.poll(timeout=60)
         assert consumer.position(P0) == 3
-
-
-@pytest.mark.parametrize("make", [Consumer, blocking.Consumer])
-def test_auto_offset_reset_is_deprecated(make: type) -> None:
-    with pytest.warns(DeprecationWarning, match="auto_offset_reset.*start") as told:
-        make(REFUSING, auto_offset_reset="error")
-    assert [one.filename for one in told] == [__file__]
-
-
-async def test_auto_offset_reset_still_decides_where_records_were_dropped(cluster: Cluster) -> None:
-    cluster.create("orders")
-    fill(cluster)
-    cluster.log("orders").log_start_offset = 20
-    with pytest.warns(DeprecationWarning, match="auto_offset_reset"):
-        consumer = Consumer(cluster.bootstrap(), start="error", auto_offset_reset="earliest")
-    async with consumer:
-        await consumer.assign([P0], start=3)
-        assert (await read(consumer, 1))[0].offset == 20
 
 
 @pytest.mark.parametrize("start", ["oldest", 5, None, b"latest"])

@@ -1,6 +1,7 @@
 """Clients that reach only one node, as behind a load balancer that always chooses the same one."""
 
 import asyncio
+import json
 import time
 from dataclasses import replace
 
@@ -145,34 +146,16 @@ def test_health_warns_of_addresses_that_lead_nowhere_unless_it_is_told_of_a_prox
     assert "--behind-proxy" in warnings[-1]["remedy"]
 
 
-def test_health_fails_if_one_node_is_cut_off_except_for_a_script_of_0_12(hidden_nodes, tunnel, capsys, monkeypatch):
+def test_health_fails_if_one_node_is_cut_off(hidden_nodes, tunnel, capsys):
     two_of_three = ",".join(f"{node.client_advertise}={node.client}" for node in hidden_nodes[:2])
-    arguments = "-b", tunnel, "--address-map", two_of_three
-    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
-    assert unreachable(healthy(capsys, *arguments)["warnings"]) == ["3"]
-    monkeypatch.delenv("PENSTOCK_COMPAT")
-    assert run(("cluster", "health", *arguments)) == 10
-    assert "With PENSTOCK_COMPAT=0.12, `cluster health` only warns" in capsys.readouterr().out
+    assert run(("cluster", "health", "-b", tunnel, "--address-map", two_of_three, "--format", "json")) == 10
+    assert unreachable(json.loads(capsys.readouterr().out)["problems"]) == ["3"]
 
 
-def test_the_restart_check_of_a_script_for_0_12_reserves_nothing_but_respects_others(shared, capsys, monkeypatch):
-    def check(*arguments):
-        return run(("cluster", "restart-check", *arguments, "-b", shared))
-
-    healthy(capsys, "-b", shared)
-    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
-    assert [check(node) for node in "1231"] == [0, 0, 0, 0]
-    assert [check("1", "--renew"), check("2")] == [0, 10]
-    assert "With PENSTOCK_COMPAT=0.12, `cluster restart-check` reserves nothing" in capsys.readouterr().out
-    assert check("1", "--release") == 0
-
-
-@pytest.mark.parametrize(("variable", "last"), [("", ["checked", "commit"]), ("0.12", ["free_bytes", "commit"])])
-def test_the_columns_of_broker_list_for_a_script_of_0_12(shared, capsys, monkeypatch, variable, last):
-    monkeypatch.setenv("PENSTOCK_COMPAT", variable)
+def test_the_columns_of_broker_list(shared, capsys):
     assert run(("broker", "list", "-b", shared, "--format", "tsv")) == 0
     header, *rows = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
-    assert (header[-2:], {len(row) for row in rows}) == (last, {len(header)})
+    assert (header[-2:], {len(row) for row in rows}) == (["checked", "commit"], {len(header)})
 
 
 async def test_a_client_warns_of_an_address_that_only_some_nodes_share(tmp_path, caplog):

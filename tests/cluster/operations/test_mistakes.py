@@ -106,11 +106,9 @@ def test_a_person_is_asked_and_may_say_no(shell, admin, topic, monkeypatch):
     assert shell("topic", "alter", topic, *A_DAY, "--yes")["topic"]["config"]["retention_ms"] == DAY_MS
 
 
-@pytest.mark.parametrize(("is_typed", "variable"), [(False, ""), (True, "0.12")])
-def test_a_script_on_a_terminal_is_not_asked_about_what_was_read(shell, admin, topic, monkeypatch, is_typed, variable):
+def test_a_script_on_a_terminal_is_not_asked_about_what_was_read(shell, admin, topic, monkeypatch):
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
-    monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: is_typed)
-    monkeypatch.setenv("PENSTOCK_COMPAT", variable)
+    monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: False)
     monkeypatch.setattr(typer, "confirm", lambda question, **_: pytest.fail(question))
     admin.create_queue(topic, dead_letter_topic=topic)
     assert "will not find" not in shell.run("queue", "alter", topic, "--no-dead-letter-topic").err  # it has none
@@ -126,9 +124,8 @@ def test_a_partition_without_a_leader_is_not_taken_for_empty(bootstrap, topic):
         async with Admin(bootstrap) as admin:
             planned = await admin.alter_topic(topic, {"retention_ms": DAY_MS}, validate_only=True)
             first, second = planned.partitions
-            return await deletions.deletions_by(
-                admin, replace(planned, partitions=(first, replace(second, leader=None)))
-            )
+            leaderless = replace(planned, partitions=(first, replace(second, leader=None)))
+            return (await deletions.DeletionEstimate.of(admin, leaderless)).warning
 
     text, document = asyncio.run(warning())
     assert "1 partition(s) have no leader" in text

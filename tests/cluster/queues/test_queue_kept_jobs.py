@@ -1,4 +1,4 @@
-"""process() loses no job of a queue that names no dead-letter topic, and what PENSTOCK_COMPAT changes in a worker."""
+"""process() loses no job of a queue that names no dead-letter topic, and its defaults for waits."""
 
 import asyncio
 import sys
@@ -35,18 +35,13 @@ def short_waits(monkeypatch):
     monkeypatch.setattr(policies, "QUEUE_BACKOFF_MS", 2)
 
 
-@pytest.fixture
-def as_0_12(monkeypatch):
-    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
-
-
 def fail(_):
     raise ConnectionError("no database")
 
 
 @pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("stage", ["handle", "parse"])
-async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, caplog, stage):
+async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, stage):
     async with raw_queue(node, letters=False) as queue, worker(queue) as consumer, Admin(node.bootstrap) as admin:
         await queue.send(*numbers(3))
         handler, options = (id, {"parse": fail}) if stage == "parse" else (fail, {})
@@ -54,7 +49,6 @@ async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, c
         assert (statistics.retried, statistics.dead_lettered) == (12, 3)
         await admin.retry_jobs(queue.name)
         await process_until(queue, consumer, id, {"done": 3})
-    assert "With PENSTOCK_COMPAT=0.12, `process` of a queue without `on_failure` raises `HandlerError`" in caplog.text
 
 
 @pytest.mark.parametrize("policy", [None, Skip(), Stop()])
@@ -93,37 +87,20 @@ async def test_a_node_of_0_21_drops_no_job_of_process_and_keeps_last_deliveries_
                 await process_until(queue, consumer, id, {"done": 3, "given_up": 1})
 
 
-# ---- PENSTOCK_COMPAT=0.12
+# ---- Waits
 
 
-@pytest.mark.usefixtures("as_0_12")
-@pytest.mark.parametrize("policy", [None, Stop()])
-async def test_a_worker_for_0_12_raises_and_its_job_loses_no_delivery(node, policy):
-    async with raw_queue(node, max_deliveries=1) as queue, worker(queue) as consumer:
-        await queue.send(b"job")
-        for _ in range(3):
-            with pytest.raises(HandlerError):
-                await consumer.process(fail, on_failure=policy)
-        assert [(job.deliveries, job.due_ms) for job in await open_jobs(queue)] == [(0, 0)]
-
-
-@pytest.mark.parametrize(
-    ("variable", "policy", "longest_s"),
-    [("", Retry(), 20), ("0.12", Retry(), 0.1), ("0.12", Retry(backoff_ms=4000), 4)],
-)
-async def test_the_first_wait_of_a_retry(node, monkeypatch, caplog, variable, policy, longest_s):
-    monkeypatch.setenv("PENSTOCK_COMPAT", variable)
+@pytest.mark.parametrize(("policy", "longest_s"), [(Retry(), 20), (Retry(backoff_ms=100), 0.1)])
+async def test_the_first_wait_of_a_retry(node, caplog, policy, longest_s):
     async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(b"job")
         await consumer.process(lambda job: consumer.stop() or fail(job), on_failure=policy)
     line = next(one for one in caplog.messages if one.startswith("put back for "))
     assert longest_s / 2 <= float(line.split()[3]) <= longest_s
-    assert ("PENSTOCK_COMPAT" in line) == (not variable)
 
 
-@pytest.mark.parametrize(("variable", "given_ms", "finishes"), [("", None, 0), ("0.12", None, 1), ("0.12", 0, 0)])
-async def test_a_handler_for_0_12_finishes_after_a_stop(node, monkeypatch, caplog, variable, given_ms, finishes):
-    monkeypatch.setenv("PENSTOCK_COMPAT", variable)
+@pytest.mark.parametrize(("given_ms", "finishes"), [(None, 0), (604_800_000, 1)])
+async def test_a_handler_finishes_after_a_stop_only_within_its_time(node, monkeypatch, given_ms, finishes):
     monkeypatch.setattr(queue_run, "STOP_TIMEOUT_MS", 0)
     async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(b"job")
@@ -138,18 +115,4 @@ async def test_a_handler_for_0_12_finishes_after_a_stop(node, monkeypatch, caplo
         await until(lambda: daemons)
         await (queue.until(leased=1) if finishes else working)
         go_on.set()
-        assert ((await working).processed, daemons) == (finishes, [not finishes])
-    assert ("PENSTOCK_COMPAT" in caplog.text) == (not variable)
-
-
-@pytest.mark.usefixtures("as_0_12")
-async def test_a_thread_for_0_12_that_hangs_lets_its_job_run_again(node, threads):  # noqa: F811
-    async with raw_queue(node) as queue, worker(queue, lease_ms=1000, max_poll_interval_ms=100) as consumer:
-        await queue.send(b"hangs")
-        working = asyncio.create_task(consumer.process(lambda job: job.deliveries > 1 or threads(job)))
-        try:
-            await queue.until(done=1, given_up=0)
-        finally:
-            threads.go_on.set()
-            consumer.stop()
-            await working
+        assert ((await working).processed, daemons) == (finishes, [True])

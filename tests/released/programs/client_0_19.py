@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 """Defaults and exceptions of request ids, tables, trimming and restores, and of jobs without a dead-letter topic."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: bfca847 f43eb76
+# releases: f43eb76
 """Defaults and exceptions of plans, deleted offsets, forks, the backup service, and the transport for Celery."""
 
 import asyncio

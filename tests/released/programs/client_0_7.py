@@ -1,4 +1,4 @@
-# releases: 3dee5da ab8de40 11d6817 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 """Defaults and exceptions of transactions and schemas, and of a consumer without a group."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: ae17428 3dee5da ab8de40 11d6817 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # Exit codes, defaults and output of the commands for topics, records and groups.
 . "$(dirname "$0")/cases.sh"
 topic=orders-$$

@@ -1,4 +1,4 @@
-# releases: ab8de40 11d6817 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # Exit codes of the commands for queues and mirrors.
 . "$(dirname "$0")/cases.sh"
 topic=sample

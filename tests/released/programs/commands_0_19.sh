@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # Exit codes and output of the commands that encode, declare columns, name losses, and format a node.
 . "$(dirname "$0")/cases.sh"
 topic=typed-$$

@@ -1,4 +1,4 @@
-"""What the programs about queues share. It uses only what 0.12 had."""
+"""What the programs about queues share."""
 
 from cases import BOOTSTRAP, eventually, new_topic
 

@@ -1,4 +1,4 @@
-# releases: ab8de40 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 """A program of Kafka gives all its topics a setting that had no effect, also the compacted ones."""
 
 import os

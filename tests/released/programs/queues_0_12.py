@@ -1,5 +1,5 @@
-# releases: ab8de40 11d6817 3a1e8e4 bfca847 f43eb76
-"""Defaults and exceptions of queues, in which 0.12 and 0.18 agree."""
+# releases: f43eb76
+"""Defaults and exceptions of queues."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-# releases: 11d6817 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # cluster: alone
 # A yes is a reservation, so that two scripts never stop two nodes.
 . "$(dirname "$0")/cases.sh"

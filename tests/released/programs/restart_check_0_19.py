@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # cluster: alone
 """A topic that needs all its replicas forbids each restart, unless the script allows it to refuse writes."""
 

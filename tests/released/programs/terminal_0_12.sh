@@ -1,4 +1,4 @@
-# releases: ab8de40 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # A script that was started on a terminal meets no question where 0.12 had none, unless it deletes unread records.
 . "$(dirname "$0")/cases.sh"
 topic=purge-$$

@@ -1,4 +1,4 @@
-# releases: ab8de40 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # cluster: alone
 # The check of health passes where only one node can be reached, as through a tunnel.
 . "$(dirname "$0")/cases.sh"

@@ -1,5 +1,5 @@
-# releases: 11d6817 3a1e8e4 bfca847 f43eb76
-"""Workers of 0.18, where 0.12 does the opposite or has no such argument."""
+# releases: f43eb76
+"""Workers with `process`: what happens by default when a job fails, takes too long, or is stopped."""
 
 import asyncio
 import threading

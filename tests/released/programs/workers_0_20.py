@@ -1,4 +1,4 @@
-# releases: bfca847 f43eb76
+# releases: f43eb76
 """Workers of 0.20: extended leases, contexts, a policy that alters its queue, and a group that stops with a backlog."""
 
 import asyncio

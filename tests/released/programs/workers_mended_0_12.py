@@ -1,5 +1,5 @@
-# releases: ab8de40 3a1e8e4 bfca847 f43eb76
-"""Workers of 0.12 that 0.18 broke, and that need no variable."""
+# releases: f43eb76
+"""Workers that stop themselves: their failed jobs are kept, and `process` works again."""
 
 import asyncio
 from contextlib import suppress

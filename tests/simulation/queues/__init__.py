@@ -21,7 +21,7 @@ __all__ = ["Result", "from_json", "plan_of", "run", "to_json"]
 
 def run(seed, plan=None, *, record=False, make_world=World):
     """Run the world of a seed."""
-    failure, log = None, logging.getLogger("penstock.node.coordinators.queue")
+    failure, log = None, logging.getLogger("penstock.node.coordinators.queue.coordinator")
     with (
         mock.patch("penstock.node.process.clock.time", ProcessTime()),
         mock.patch.object(log, "disabled", new=True),

@@ -14,7 +14,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 
-_log = logging.getLogger("penstock.node.coordinators.group.membership.pauses")
+_log = logging.getLogger(__name__)
 SILENT_S = 1.0
 """After a pause is logged, no other is logged for this long."""
 

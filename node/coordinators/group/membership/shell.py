@@ -42,7 +42,7 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, 
 from penstock.raft.metadata.queues import name_of_queue
 from penstock.v1 import group_service_pb2 as pb
 
-_log = logging.getLogger("penstock.node.coordinators.group.membership.change_sender")
+_log = logging.getLogger(__name__)
 CHANGES_PER_REQUEST = 500
 BYTES_PER_REQUEST = 1024 * 1024
 """Once a request has this size, further changes wait for the next one."""

@@ -31,7 +31,7 @@ from penstock.raft.metadata.image import GroupPartition
 from penstock.storage import LogBatch
 from penstock.v1 import record_pb2
 
-LOG = logging.getLogger("penstock.node.coordinators.group.offsets.loading")
+LOG = logging.getLogger(__name__)
 
 
 class OffsetsBatchBuilder(CoordinatorBatchBuilder[OffsetsRecord]):

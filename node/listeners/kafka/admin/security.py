@@ -65,7 +65,7 @@ from penstock.v1 import access_service_pb2 as v1
 # These are the ACLs that gRPC clients see too, except those of the schema registry, whose resource type Kafka's clients
 # do not know.
 
-_log = logging.getLogger("penstock.node.listeners.kafka.acls")
+_log = logging.getLogger(__name__)
 
 ANY = 1
 """In a filter, this matches any resource type, pattern type, operation or permission."""

@@ -21,7 +21,7 @@ from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.count_limits import Count, CountLimit
 
-_log = logging.getLogger("penstock.node.listeners.kafka.listener")
+_log = logging.getLogger(__name__)
 
 CHECK_S = 1.0
 STOP_POLL_S = 0.01

@@ -15,10 +15,12 @@ from penstock.client.backup.formats.backup_format import (
     BackupSegment,
     BackupSegmentBuilder,
     GroupOffsetBackup,
+    OffsetGap,
     PartitionBackup,
     TopicBackup,
     batches_in,
     decode_manifest,
+    empty_batches,
     encode_manifest,
     name_at,
 )
@@ -27,7 +29,6 @@ from penstock.client.backup.plans.restore_plan import (
     MAX_REQUEST_BYTES,
     TopicToRestore,
     config_of,
-    fillers,
     missing,
     offsets_for,
     requests,
@@ -124,13 +125,11 @@ def read_set(made: record_pb2.RecordBatch) -> bytes:
     return record_pb2.RecordSet(records=read(made)).SerializeToString()
 
 
-def test_a_log_that_starts_above_0_gets_empty_batches_before_that() -> None:
+def test_a_gap_is_filled_with_empty_batches() -> None:
     start = 2 * MAX_SPAN + 5
-    partition = PartitionBackup(start + 2, start + 9, (BackupSegment("a", start, start + 9, 0, 1),))
-    made = [(one.base_offset, one.last_offset) for one in fillers(partition, 0)]
+    made = [(one.base_offset, one.last_offset) for one in empty_batches(OffsetGap(0, start))]
     assert made == [(0, MAX_SPAN - 1), (MAX_SPAN, 2 * MAX_SPAN - 1), (2 * MAX_SPAN, start - 1)]
-    assert [*fillers(partition, start)] == []
-    assert [one.last_offset for one in fillers(PartitionBackup(7, 7, ()), 0)] == [6]
+    assert [*empty_batches(OffsetGap(start, start))] == []
 
 
 def test_an_interrupted_restore_goes_on_where_the_log_ends() -> None:

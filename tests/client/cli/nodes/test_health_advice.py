@@ -8,8 +8,8 @@ import typer
 
 from penstock.client import HealthProblem
 from penstock.client.cli import app
-from penstock.client.cli.nodes.health import ADVICE, advice_for, advice_lines
-from penstock.protocol.health_advice import CONDITIONS
+from penstock.client.cli.nodes.health import advice_lines
+from penstock.protocol.health_advice import ADVICE, CONDITIONS, advice_for
 from tests.docs.repository import ROOT
 
 pytestmark = pytest.mark.long

@@ -14,11 +14,15 @@ from penstock.client import (
     UnavailableError,
 )
 from penstock.client.cli.nodes import health
-from penstock.client.cli.nodes.health import as_seen_here, health_rows, health_table
+from penstock.client.cli.nodes.health import as_seen_here, health_table
 from penstock.protocol.reasons import Reason
 from tests.mutation import SourceMutant
 
 pytestmark = pytest.mark.long
+
+
+def health_rows(problems):
+    return [(reason, text) for reason, _, text in health_table(problems).rows]
 
 
 def of_partition(topic: str, partition: int, text: str, reason: str = "UNDER_REPLICATED") -> HealthProblem:
@@ -129,7 +133,7 @@ def test_a_tunnel_is_where_only_the_bootstrap_address_answers(nodes, failing, bo
 
 def test_a_tunnel_excuses_no_other_problem():
     cut, broken = HealthProblem("BROKER_UNREACHABLE", "cut", {}), HealthProblem("LINK_BROKEN", "", {})
-    report = health.with_reach_judged(
-        HealthReport(healthy=False, problems=(broken, cut), metadata_version=1), only_warns=True
+    report = health.with_unreachable_as_warnings(
+        HealthReport(healthy=False, problems=(broken, cut), metadata_version=1)
     )
     assert (report.healthy, report.problems, report.warnings) == (False, (broken,), (cut,))

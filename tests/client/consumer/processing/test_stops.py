@@ -1,7 +1,6 @@
 """Which run of process() a stop() ends that comes while none is under way."""
 
 import asyncio
-import contextlib
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -137,16 +136,3 @@ async def test_a_stop_ends_a_second_run_whose_task_has_not_begun(consumer):
     running = asyncio.create_task(one_record(consumer))
     consumer.stop()
     assert (await running).processed == 0
-
-
-async def test_a_program_for_0_12_has_no_stop_remembered(consumer, monkeypatch):
-    def fail(_):
-        consumer.stop()
-        raise OSError
-
-    monkeypatch.setenv("PENSTOCK_COMPAT", "0.12")
-    consumer.stop()
-    with contextlib.suppress(HandlerError):
-        await consumer.process(fail)
-    assert consumer.statistics().failed == 1
-    assert (await one_record(consumer)).processed == 1
