@@ -150,6 +150,7 @@ def test_health_fails_if_one_node_is_cut_off(hidden_nodes, tunnel, capsys):
     two_of_three = ",".join(f"{node.client_advertise}={node.client}" for node in hidden_nodes[:2])
     assert run(("cluster", "health", "-b", tunnel, "--address-map", two_of_three, "--format", "json")) == 10
     assert unreachable(json.loads(capsys.readouterr().out)["problems"]) == ["3"]
+    healthy(capsys, "-b", tunnel, "--address-map", two_of_three, "--behind-proxy")
 
 
 def test_the_columns_of_broker_list(shared, capsys):
