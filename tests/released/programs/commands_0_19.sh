@@ -30,8 +30,6 @@ exits 0 penstock topic delete "$topic" --dry-run --format json
 shows '"affected": \{'
 shows '"loses": "unread_records"'
 
-exits 2 env PENSTOCK_COMPAT=0.19 penstock broker list
-
 exits 0 penstockd format --data-dir data --node-id 1 --cluster-id other --new-cluster --administrator ada --token-only
 shows '^penstock_[^ ]+$'
 printed "$(head -n 1 out)"

@@ -309,7 +309,7 @@ def change(
 
 
 def _ignores_remote_storage(texts: Mapping[str, str | None], present: TopicConfig | None) -> bool:
-    """Return whether remote storage is turned on for a compacted topic. Up to 0.16 that worked, without effect."""
+    """Return whether remote storage is turned on for a compacted topic. That is accepted, without effect."""
     if texts[_REMOTE] != "true" or (present is not None and present.remote_storage):
         return False
     if "cleanup.policy" in texts:
