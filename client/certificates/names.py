@@ -125,7 +125,3 @@ def exports(environment: Mapping[str, str]) -> list[str]:
 
 def _pair(folder: Path, name: str) -> dict[str, str]:
     return {"certificate": str(folder / f"{name}.pem"), "key": str(folder / f"{name}-key.pem")}
-
-
-# Former names, which programs may still import.
-NodeNames = NodeHostnames

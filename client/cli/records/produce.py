@@ -30,7 +30,6 @@ from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.records.input.encoding import Encoders, encoded, encoders_of, latest_ids, refusing_plain
 from penstock.client.cli.records.input.entries import (
-    ENTRIES_A_BATCH,
     ColumnMapping,
     InputError,
     InputProgress,
@@ -38,7 +37,6 @@ from penstock.client.cli.records.input.entries import (
     batches,
 )
 from penstock.client.cli.records.input.files import STDIN, size_of
-from penstock.client.cli.records.input.source import CHUNKS_AHEAD as CHUNKS_AHEAD
 from penstock.client.cli.records.input.source import InputFormat, InputSource, ahead
 from penstock.client.cli.records.input.text import BINARY, check_encoding
 from penstock.client.cli.records.lines import ESCAPES, LineParser, PropertyError
@@ -404,8 +402,6 @@ def _field(name: str, data: bytes | None) -> dict[str, str | None]:
 
 # ---- The command and its options.
 
-RECORDS_A_TURN = ENTRIES_A_BATCH
-"""How many records are sent before the event loop runs other tasks."""
 _MAY_BE_CSV = (InputFormat.CSV, InputFormat.AUTO)
 
 

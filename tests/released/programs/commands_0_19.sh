@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76
+# releases: f43eb76
 # Exit codes and output of the commands that encode, declare columns, name losses, and format a node.
 . "$(dirname "$0")/cases.sh"
 topic=typed-$$
@@ -29,8 +29,6 @@ shows '"at_most": 1\b'
 exits 0 penstock topic delete "$topic" --dry-run --format json
 shows '"affected": \{'
 shows '"loses": "unread_records"'
-
-exits 2 env PENSTOCK_COMPAT=0.19 penstock broker list
 
 exits 0 penstockd format --data-dir data --node-id 1 --cluster-id other --new-cluster --administrator ada --token-only
 shows '^penstock_[^ ]+$'
