@@ -46,8 +46,8 @@ from penstock.storage.meta_pages import (
     check_commit_number,
     note_commit,
     read_meta_page,
-    remedy_of,
 )
+from penstock.storage.system_errors import remedy_of
 
 # ---- The journal's data file: creating, locking and opening it, and keeping it long enough.
 #

@@ -56,13 +56,13 @@ from penstock.storage.errors import (
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.legacy import LegacySpaceReclaimer
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
-from penstock.storage.meta_pages import remedy_of
 from penstock.storage.pacing import CheckpointThrottle, DutyCycle
 from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
 from penstock.storage.segment_files import SLACK_BYTES
 from penstock.storage.snapshots import LogBatchReader, LogSnapshotSource
 from penstock.storage.state_transaction import StateStoreTransaction, untrimmed
 from penstock.storage.store_state import InMemoryStoreState
+from penstock.storage.system_errors import remedy_of
 
 # ---- moves
 #

@@ -55,10 +55,10 @@ from penstock.storage.meta_pages import (
     note_commit,
     noted_commit,
     read_meta_page,
-    remedy_of,
 )
 from penstock.storage.rows import unreadable
 from penstock.storage.segment_files import SegmentFiles, sync_directory
+from penstock.storage.system_errors import remedy_of
 from penstock.storage.types import StoreIdentity
 
 # ---- the ballast

@@ -10,7 +10,6 @@ store.
 """
 
 import contextlib
-import errno
 import os
 import struct
 import zlib
@@ -30,27 +29,6 @@ LMDB_DEFAULT_LIB_VERSION could choose the next format, which has other meta page
 _PAGE_SIZES = frozenset(1 << bits for bits in range(9, 17))
 _NUMBER, _CRC = struct.Struct(">Q"), struct.Struct(">I")
 _NOTE_BYTES = _NUMBER.size + _CRC.size
-_NOT_THE_FILE = {
-    (errno.ENOMEM,): "give the process more memory or address space (ulimit -v, LimitAS in systemd)",
-    (errno.EMFILE, errno.ENFILE): "raise the limit of open files (ulimit -n, LimitNOFILE in systemd)",
-    (errno.ENOSPC, errno.EDQUOT): "free space on the disk",
-    (errno.EACCES, errno.EPERM): "let the node's user read and write all of its data directory",
-    (errno.EROFS,): "mount the file system for writing",
-    (errno.ENODEV, errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP): "use a file system that can map and lock files",
-    (errno.EAGAIN, errno.EINTR, errno.EBUSY): "try again",
-}
-
-
-def remedy_of(error: Exception) -> str | None:
-    """Return a remedy if an LMDB or system error says nothing about a file's content, or None if it may be damage.
-
-    lmdb gives only the text of the system's error, behind the name of a file or function.
-    """
-    text = (error.strerror or "") if isinstance(error, OSError) else str(error)
-    for numbers, remedy in _NOT_THE_FILE.items():
-        if any(text.endswith(os.strerror(number)) for number in numbers):
-            return remedy
-    return None
 
 
 class DamagedMetaPagesError(Exception):

@@ -11,7 +11,7 @@ import lmdb
 
 from penstock.storage.errors import StorageError
 from penstock.storage.layout import LOCAL, damaged, seal, unseal
-from penstock.storage.meta_pages import remedy_of
+from penstock.storage.system_errors import remedy_of
 
 MAX_KEY = 64
 STRUCTURE_ERRORS = (

@@ -6,13 +6,14 @@ from pathlib import Path
 
 import lmdb
 
-from penstock.storage import layout, writes
+from penstock.storage import layout
 from penstock.storage.blocks import FIRST_SEGMENT, LEGACY
 from penstock.storage.checkpoints import Checkpointer
 from penstock.storage.directory import format_directory
 from penstock.storage.env import StoreEnvironment, StoreOptions
 from penstock.storage.errors import DamagedBlockError, DamagedStoreError, SegmentGoneError
 from penstock.storage.journal import JournalCursor
+from penstock.storage.journal_records import decode_journal_group
 from penstock.storage.log import Log
 from penstock.storage.rows import unreadable
 from penstock.storage.state_transaction import StateStoreTransaction
@@ -60,7 +61,7 @@ def replay(store: InMemoryStoreState, cursor: JournalCursor, included: Mapping[i
     for number, body in store.journal.recover(cursor, store.environment.noted_synced()):
         with StateStoreTransaction(store) as state:
             group = WriteGroup(store, state)
-            outcomes = group.perform_all(list(writes.decode_journal_group(body, partial(log_of, number))))
+            outcomes = group.perform_all(list(decode_journal_group(body, partial(log_of, number))))
         for outcome in outcomes:
             if outcome.error is not None:
                 raise layout.damaged(f"group {number} of the journal does not fit the state store: {outcome.error}")

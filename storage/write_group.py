@@ -29,6 +29,7 @@ from penstock.storage.errors import (
     StaleEpochError,
     StoreFullError,
 )
+from penstock.storage.journal_records import ACT_IN, APPEND, HIGH_WATERMARK, MOVE_START, RECORD
 from penstock.storage.layout import GARBAGE_ALL, BatchRow, LogRow
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
@@ -39,11 +40,6 @@ from penstock.storage.state_transaction import StateStoreTransaction
 from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.types import LogState, PartitionKey
 from penstock.storage.writes import (
-    ACT_IN,
-    APPEND,
-    HIGH_WATERMARK,
-    MOVE_START,
-    RECORD,
     ActIn,
     Append,
     CheckpointHighWatermark,

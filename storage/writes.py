@@ -1,4 +1,4 @@
-"""The writes that a store performs in order and commits in groups, their outcomes, and their form in the journal.
+"""The writes that a store performs in order and commits in groups, and their outcomes.
 
 The journal is the store's write-ahead log. A seed is a leader's epochs and producers at its log start, from which a
 replica starts anew. A cut is a truncation, and a start id is the random id of one start of the node. The state
@@ -7,8 +7,7 @@ store is the LMDB database. A row is a batch as it is stored, and a log's data i
 The numbered rules are those of docs/internals/replication-rules.md.
 """
 
-import struct
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -263,51 +262,3 @@ class Outcome(NamedTuple):  # not a dataclass: the hot path makes many
     write: Write
     log: Log | None
     error: StorageError | None
-
-
-# ---- journal records
-#
-# The body of a group in the journal: the writes that it performed, one record after the other. Pure.
-#
-#     kind (u8), local id of the log (u32), leader epoch (i32), an offset or the number of batches (i64)
-#
-# The record of an append is followed by key and row of each batch, as in `layout`. Writes of other kinds than these
-# are performed in the state store.
-
-RECORD = struct.Struct(">BIiq")
-APPEND, HIGH_WATERMARK, ACT_IN, MOVE_START = range(1, 5)
-
-
-def decode_journal_group(body: memoryview, log_of: Callable[[int], Log | None]) -> Iterator[Write]:
-    """Yield a group's writes, except those for whose local id `log_of` returns None. Raises DamagedStoreError."""
-    at = 0
-    while at < len(body):
-        kind, local, leader_epoch, number = RECORD.unpack_from(body, at)
-        at += RECORD.size
-        log = log_of(local)
-        batches: list[LogBatch] = []
-        for _ in range(number if kind == APPEND else 0):
-            begin = at + layout.OFFSET_KEY.size
-            end = begin + layout.row_length(body, begin)
-            if log is not None:
-                batches.append(_batch(body[at:begin], bytes(body[begin:end])))
-            at = end
-        if log is not None:
-            yield (
-                Append(log, leader_epoch, tuple(batches)) if kind == APPEND else _other(kind, log, leader_epoch, number)
-            )
-
-
-def _batch(key: memoryview, row: bytes) -> LogBatch:
-    head, (data, base_offset) = layout.head_of(row), layout.OFFSET_KEY.unpack(key)  # the group's CRC covers them
-    return layout.batch_of(data, base_offset, head, row[len(row) - head.payload_bytes :])
-
-
-def _other(kind: int, log: Log, leader_epoch: int, offset: int) -> Write:
-    if kind == HIGH_WATERMARK:
-        return CheckpointHighWatermark(log, offset)
-    if kind == ACT_IN:
-        return ActIn(log, leader_epoch)
-    if kind == MOVE_START:
-        return MoveStart(log, leader_epoch, offset)
-    raise layout.damaged(f"the journal has a record of the unknown kind {kind}")

@@ -33,6 +33,7 @@ from penstock.storage import (
 from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, LOCK_FILE, SEGMENTS
 from penstock.storage.integrity import check_state
 from penstock.storage.journal import ALIGN
+from penstock.storage.journal_records import MOVE_START, RECORD
 from penstock.storage.layout import (
     LOCAL,
     offset_key,
@@ -42,7 +43,6 @@ from penstock.storage.layout import (
     unseal,
 )
 from penstock.storage.snapshots import LogSnapshotSource
-from penstock.storage.writes import MOVE_START, RECORD
 from tests.storage.damage_run import written
 from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle

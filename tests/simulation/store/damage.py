@@ -11,8 +11,8 @@ import lmdb
 from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, LOCK_FILE
 from penstock.storage.journal import SALT_BYTES, JournalCursor, WriteAheadJournal
 from penstock.storage.journal_file import StoreJournalFile
+from penstock.storage.journal_records import ACT_IN, RECORD
 from penstock.storage.layout import DATABASES
-from penstock.storage.writes import ACT_IN, RECORD
 
 
 class Site(NamedTuple):
