@@ -216,10 +216,13 @@ async def _run(config: "NodeConfig") -> None:
     """Run the node, and run it again each time it has stopped to compact its store."""
     from penstock.node.broker import Broker
     from penstock.node.parts.platform import HostPlatform
-    from penstock.node.parts.store_compaction import CompactionProbeResponder, compact_now
+    from penstock.node.parts.probe_responder import ProbeResponder
+    from penstock.node.parts.store_compaction import compact_now
+    from penstock.node.parts.store_conversion import convert_if_needed
     from penstock.storage import CommitFailedError, DamagedStoreError
 
-    platform, probe_responder = HostPlatform(), CompactionProbeResponder(config)
+    platform, probe_responder = HostPlatform(), ProbeResponder(config)
+    await convert_if_needed(config, platform, probe_responder)
     while await Broker(config, platform, probe_responder.close).run():
         try:
             await compact_now(config, platform, probe_responder)
@@ -237,6 +240,7 @@ def compact_store(config: _ConfigFile) -> None:
     """
     from penstock.node.parts.store_compaction import compact_closed
 
+    _show_conversion()
     with _stopped_node(config) as node_config:
         before, after = compact_closed(node_config)
     typer.echo(f"compacted {node_config.store_dir} from {before.disk_bytes} to {after.disk_bytes} bytes on disk")
@@ -247,6 +251,7 @@ def check_store(config: _ConfigFile) -> None:
     """Read all records of a stopped node, and list those that are damaged. Exits with 1 if any are."""
     from penstock.node.recovery.store_check import check_store
 
+    _show_conversion()
     with _stopped_node(config) as node:
         damaged_ranges = check_store(node)
     typer.echo("\n".join(damaged_ranges) or f"{node.store_dir} has no damaged records")
@@ -295,6 +300,7 @@ def recover_cluster(
 
     if join == bool(lost):
         raise typer.BadParameter("use exactly one of --lost and --join")
+    _show_conversion()
     with _stopped_node(config) as node:
         forgets = f"With --join, node {node.node_id} forgets its metadata. It keeps its records."
         if not lost and confirm([forgets], "Has another node been recovered with --lost?"):
@@ -353,6 +359,14 @@ def _stopped_node(config: Path) -> "Iterator[NodeConfig]":
         _fail(str(error), code=2)
     except (StorageError, RaftError, OSError) as error:
         _fail(str(error))
+
+
+def _show_conversion() -> None:
+    """A command that opens the store of an older version converts it first. Let that say how far it is."""
+    from penstock.storage.conversion import LOG
+
+    LOG.addHandler(logging.StreamHandler())
+    LOG.setLevel(logging.INFO)
 
 
 def _fail(message: str, code: int = 1) -> None:

@@ -1,13 +1,13 @@
 """The index that says where each block (a run of consecutive batches of one log) is stored.
 
-The index is in the state store, the store's LMDB database. A block is in a segment file, in the state store itself
-(inline), or in the legacy file of an older format. `data` is the data id, which prefixes a log's keys (see `layout`). A
-block's weight is its size, and its heads are the metadata of its batches (see `blocks`). A block is live while it is
-in the index. Deleted blocks keep their space until the segment is rewritten: its live blocks are moved to another one.
+The index is in the state store, the store's LMDB database. A block is in a segment file, or in the state store itself
+(inline). `data` is the data id, which prefixes a log's keys (see `layout`). A block's weight is its size, and its heads
+are the metadata of its batches (see `blocks`). A block is live while it is in the index. Deleted blocks keep their
+space until the segment is rewritten: its live blocks are moved to another one.
 
 Invariants: the blocks of a log do not overlap, and cover its stored offsets from its first batch on. A segment has a
 row as long as a block is in it; the file may be removed when that row's deletion is committed. The inline blocks of a
-log and its part of the legacy file have such a row too, under INLINE and LEGACY.
+log and its unreadable ones have such a row too, under INLINE and UNREADABLE.
 
 An inline block is split into pieces: rows of at most a page. A larger row would need adjacent pages, and LMDB's search
 for those takes time that is quadratic in the number of free pages.
@@ -22,7 +22,7 @@ from penstock.storage import layout
 from penstock.storage.blocks import (
     FIRST_SEGMENT,
     INLINE,
-    LEGACY,
+    UNREADABLE,
     BlockIndexEntry,
     EncodedBlock,
     pack_block,
@@ -54,7 +54,7 @@ SegmentKey = tuple[int, int]
 class SegmentRow(NamedTuple):
     """A row of the key space `segments`: how much of one segment is in use, and when it is to be rewritten."""
 
-    file_bytes: int = 0  # the file's minimum length; for LEGACY, the size that the log had there
+    file_bytes: int = 0  # the file's minimum length; for UNREADABLE, the log's size in the older format
     written: int = 0  # weight of all blocks that were ever in it
     live: int = 0  # weight of those that are still in the index
     start: int = NEVER  # no live block begins before this offset
@@ -117,7 +117,7 @@ def inline_blocks(rows: ChecksummedRows, data: int) -> Iterator[BlockIndexEntry]
 
 
 def blocks_in(rows: ChecksummedRows, data: int, source: int) -> Iterator[BlockIndexEntry]:
-    """Yield a log's blocks in a segment, or INLINE or LEGACY. Raises DamagedStoreError if one is missing."""
+    """Yield a log's blocks in a segment, or INLINE or UNREADABLE. Raises DamagedStoreError if one is missing."""
     segment = read_segment_row(rows, data, source)
     if segment is None:
         return
@@ -178,7 +178,7 @@ class BlockIndexWriter:
         """Add a row to the index, as it is."""
         self._rows.put("blocks", layout.offset_key(data, block.base), pack_block(block))
         file_bytes, written, live, start, due_ms = self.segment(data, block.segment)
-        # INLINE and LEGACY are no files to which blocks are appended, so there `written` is just the peak of `live`.
+        # INLINE and UNREADABLE are no files, so there `written` is just the peak of `live`.
         written = max(written, live + block.weight) if block.segment < FIRST_SEGMENT else written + block.weight
         start = min(start, block.base) if live else block.base
         self.changed[data, block.segment] = SegmentRow(file_bytes, written, live + block.weight, start, due_ms)
@@ -195,8 +195,8 @@ class BlockIndexWriter:
         start = block.end if block.base <= segment.start else segment.start
         self.changed[data, block.segment] = segment._replace(live=segment.live - block.weight, start=start)
 
-    def cut_legacy(self, data: int, block: BlockIndexEntry, start: int, end: int) -> None:
-        """Remove the batches of [start, end) from a block in the legacy file."""
+    def cut_unreadable(self, data: int, block: BlockIndexEntry, start: int, end: int) -> None:
+        """Remove the batches of [start, end) from an UNREADABLE block."""
         self.remove(data, block)
         for rest in (block._replace(end=start), block._replace(base=end)):
             if rest.base < rest.end:
@@ -220,7 +220,7 @@ class BlockIndexWriter:
         `log_bytes` is the log's size, if the deleted records were at its start. Then retention usually deletes the rest
         before long, and copying it is worthwhile only if the log has become much smaller.
         """
-        if segment in (INLINE, LEGACY):
+        if segment in (INLINE, UNREADABLE):
             return
         found = self.segment(data, segment)
         if log_bytes is None:
@@ -264,10 +264,6 @@ class SegmentTable:
         """Data ids with enough inline blocks for a segment, in the order in which they got them."""
         self.due: dict[SegmentKey, int] = {}
         """Segments with deleted records, and when they are rewritten."""
-        self.legacy: dict[int, None] = {}
-        """Data ids with batches in the legacy file."""
-        self.legacy_changed: set[int] = set()
-        """Data ids whose blocks in the legacy file have changed since `LegacySpaceReclaimer` was last told."""
         self.unnamed: list[SegmentKey] = []
         """Segments that no row refers to, so that their files are to be removed. The data id is 0 if unknown."""
 
@@ -282,10 +278,7 @@ class SegmentTable:
                 del self.counts[data]
             if segment == INLINE:
                 _list(self.inline_full, data, is_listed=row.live >= SEGMENT_FROM_BYTES)
-            elif segment == LEGACY:
-                _list(self.legacy, data, is_listed=row.live > 0)
-                self.legacy_changed.add(data)
-            else:
+            elif segment >= FIRST_SEGMENT:
                 self.file_bytes += (row.file_bytes if row.live else 0) - (old_row.file_bytes if old_row else 0)
                 self.deleted_bytes += (row.deleted if row.live else 0) - (old_row.deleted if old_row else 0)
                 if row.live and row.due_ms != NEVER:
@@ -298,11 +291,6 @@ class SegmentTable:
     def files(self) -> dict[int, int]:
         """Return the length that each segment's file has at least, by its id."""
         return {segment: row.file_bytes for (_, segment), row in self.rows.items() if segment >= FIRST_SEGMENT}
-
-    def legacy_bytes(self) -> int:
-        """Estimate the size of the batches that are still in the legacy file."""
-        rows = (self.rows[data, LEGACY] for data in self.legacy)
-        return sum(row.file_bytes * row.live // row.written for row in rows)
 
 
 def _list(listed: dict[int, None], data: int, *, is_listed: bool) -> None:

@@ -35,8 +35,9 @@ COMPRESSED_FROM = 4
 """Heads of at least this many batches are compressed. They shrink to a fifth."""
 INLINE = 0
 """The pseudo segment id of blocks that are kept in the state store (the LMDB database), not in a segment file."""
-LEGACY = 1
-"""The pseudo segment id of batches in the legacy file (formats 3 to 5). Such a block has any size, and no totals."""
+UNREADABLE = 1
+"""The pseudo segment id of batches that `conversion` has not brought over from an older format. In an open store they
+are damaged, and wait for a repair. Such a block has any size, and no totals."""
 FIRST_SEGMENT = 2
 
 _PLAIN, _ZSTD = b"\0", b"\1"
@@ -62,8 +63,12 @@ class BlockIndexEntry(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """The block's weight in its segment: its stored bytes, or in the legacy file its number of offsets."""
-        return self.end - self.base if self.segment == LEGACY else self.heads_bytes + self.payload_bytes
+        """The block's weight in its segment: its stored bytes, or if it is UNREADABLE its number of offsets."""
+        return self.end - self.base if self.segment == UNREADABLE else self.heads_bytes + self.payload_bytes
+
+    def may_reach(self, timestamp_ms: int) -> bool:
+        """Whether the block may have a record of this time or later."""
+        return (self.max_so_far_ms if self.segment == UNREADABLE else self.max_time_ms) >= timestamp_ms
 
 
 class EncodedBlock(NamedTuple):

@@ -41,7 +41,7 @@ def _of_log(store: Store, log: Log, offset: int, end: int) -> Iterator[Portion]:
         if block.segment != segment:
             # Drop both the segment that is finished and the next one from the page cache.
             _uncache(store, log, segment, segment := block.segment)
-        batch_count = (block.size_bytes - block.payload_bytes) // BATCH_ROW_BYTES  # 0 in the legacy file
+        batch_count = (block.size_bytes - block.payload_bytes) // BATCH_ROW_BYTES  # 0 if it has no totals
         log_range = read_range(
             log, offset, block.end, (block.payload_bytes // max(1, batch_count) + ROW_WEIGHT) * BATCHES
         )

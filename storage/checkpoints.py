@@ -4,7 +4,7 @@ A memtable is the in-memory copy of a log's batches in the journal. A block is a
 store is the LMDB database with the index of blocks; blocks that it holds itself are inline. A move is one log's part of
 a checkpoint, and its weight is its approximate cost in bytes. A group is one group commit in the journal. A log's row
 is its stored state, its data id (`data`) the prefix of its keys, and `local` its permanent id. A log is trimmed when
-its start moves. The legacy file has the batches from before a migration of the store's format.
+its start moves.
 
 A checkpoint covers some of the logs. Other threads write their segments while commits go on. Then one commit of the
 state store names the new blocks, and only then are the journal's groups freed and files removed. That commit detects if
@@ -17,7 +17,6 @@ time.
     the memtable of a trimmed log        every `release_ms`: its blocks can be deleted only when its row is stored
     inline blocks                        a log has SEGMENT_FROM_BYTES of them
     the rest of a segment with deleted records   see `block_index`; sooner if the store is full
-    batches in the legacy file           see `LegacyMigrationScheduler`
 
 Only segments that this process has created are appended to, and none after a failed or dropped move. So what a crash
 has left at the end of a file is never built upon.
@@ -31,20 +30,16 @@ from itertools import chain, takewhile
 from operator import attrgetter
 from typing import NamedTuple, Protocol, TypeVar
 
-import lmdb
-
 from penstock.storage import layout
 from penstock.storage.block_index import (
     AT_LATEST_MS,
     NEVER,
     SEGMENT_FROM_BYTES,
     SOON_MS,
-    SegmentTable,
     blocks_in,
 )
-from penstock.storage.blocks import FIRST_SEGMENT, INLINE, LEGACY, BlockIndexEntry, EncodedBlock, encode, pack_block
-from penstock.storage.disk_space import OVERHEAD, RESUME_SHARE, DiskSpaceGuard, DiskSpaceState
-from penstock.storage.env import StoreEnvironment
+from penstock.storage.blocks import FIRST_SEGMENT, INLINE, BlockIndexEntry, EncodedBlock, encode, pack_block
+from penstock.storage.disk_space import OVERHEAD, DiskSpaceState
 from penstock.storage.errors import (
     CommitFailedError,
     DamagedBlockError,
@@ -54,7 +49,6 @@ from penstock.storage.errors import (
     StoreFullError,
 )
 from penstock.storage.layout import BatchRow, LogRow
-from penstock.storage.legacy import LegacySpaceReclaimer
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.pacing import CheckpointThrottle, DutyCycle
 from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
@@ -98,7 +92,7 @@ class SegmentWrite(NamedTuple):
     local: int
     row: LogRow  # as it is stored after the move
     memtable: Memtable | None  # a copy of the log's memtable; None if only stored blocks are moved
-    source: int | None  # the segment, or INLINE or LEGACY, from which stored blocks are moved
+    source: int | None  # the segment, or INLINE, from which stored blocks are moved
     target: ActiveSegment | None  # None if everything goes inline
     source_bytes: int = MOVE_BYTES  # if the source is a segment, what it still holds
     is_cached: bool = True  # whether the written blocks stay in the page cache
@@ -108,7 +102,6 @@ class SegmentWriteResult(NamedTuple):
     """The result of a move."""
 
     replaced: list[BlockIndexEntry]  # as they were in the index
-    legacy_end: int  # for a legacy block, only the batches below this offset were moved
     blocks: list[EncodedBlock]
     target: ActiveSegment | None  # its state now, or None if the blocks go inline
     is_refused: bool = False  # the segment could not be written, and only the memtable is moved
@@ -120,22 +113,21 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
     """Read a move's batches and write them to its segment. Raises DamagedStoreError, CommitFailedError."""
     pending = [] if move.memtable is None else untrimmed(move.memtable.rows, move.row)
     if move.target is None and move.source is None:
-        return SegmentWriteResult([], 0, encode(pending), None)
+        return SegmentWriteResult([], encode(pending), None)
     try:
         replaced, stored = _read(move, snapshots)
         blocks = encode(chain(stored, pending))
-        legacy_end = blocks[-1].block.end if blocks and move.source == LEGACY else 0
         # Blocks that turn out to be less than half of a segment's minimum go inline instead.
         if move.target is None or 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
-            return SegmentWriteResult(replaced, legacy_end, blocks, None)
+            return SegmentWriteResult(replaced, blocks, None)
         try:
-            appended = _append(blocks, move.target, segments, is_cached=move.is_cached)
+            appended = append_blocks(blocks, move.target, segments, is_cached=move.is_cached)
         except DamagedStoreError as error:
             raise DamagedBlockError(move.row.key, 0, 0, move.target.segment, error.what) from error
-        return SegmentWriteResult(replaced, legacy_end, *appended)
+        return SegmentWriteResult(replaced, *appended)
     except DamagedBlockError as error:
         damage = DamagedBlockError(error.key, error.start, error.end, error.segment, error.what)  # drops the traceback
-        return SegmentWriteResult([], 0, encode(pending), None, is_refused=True, damage=damage)
+        return SegmentWriteResult([], encode(pending), None, is_refused=True, damage=damage)
     except (CommitFailedError, DamagedStoreError):
         raise
     except STRUCTURE_ERRORS as error:
@@ -145,12 +137,13 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
         cause = error.__cause__
         remedy = remedy_of(cause) if isinstance(cause, Exception) else None
         shortage = "" if isinstance(error, SegmentGoneError) else "; ".join(filter(None, (str(error), remedy)))
-        return SegmentWriteResult([], 0, encode(pending), None, is_refused=True, shortage=shortage)
+        return SegmentWriteResult([], encode(pending), None, is_refused=True, shortage=shortage)
 
 
-def _append(
+def append_blocks(
     blocks: list[EncodedBlock], target: ActiveSegment, segments: SegmentAppender, *, is_cached: bool
 ) -> tuple[list[EncodedBlock], ActiveSegment]:
+    """Write blocks to a segment, durably. Return their entries for the index, and the segment's state now."""
     placed = [
         each._replace(block=each.block._replace(segment=target.segment, number=number))
         for number, each in enumerate(blocks, target.number)
@@ -176,119 +169,12 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
                 for each in batches.rows_of(block, move.row.state.first_offset, block.end):
                     batch_rows.append(each)
                     size += len(each[2]) + ROW_WEIGHT
-                    if size >= MOVE_BYTES and block.segment == LEGACY:
-                        break
-                if size >= MOVE_BYTES or block.segment == LEGACY:
+                if size >= MOVE_BYTES:
                     break
     except SegmentGoneError as error:
         snapshots.check_gone(move.row.data, error)
         raise
     return replaced, batch_rows
-
-
-# ---- the legacy file
-#
-# When checkpoints move batches out of the legacy file, and when its space is given back (`LegacySpaceReclaimer`).
-#
-# Moving and reclaiming alternate, so the disk needs room for only one portion. Where the file cannot have holes,
-# batches are moved only while all of them fit. While appends arrive, moves get only a share of the time.
-
-PAUSE_FACTOR = 3
-"""If there are appends, the pause after a portion is this many times as long as the portion took."""
-LONGEST_PAUSE_MS = 10_000
-RETRY_MS = 1_000
-"""The pause after a portion did not fit, or a hole could not be punched."""
-
-
-class LegacyMigrationScheduler:
-    """The scheduler of moves out of the legacy file. Only the thread that commits may use it."""
-
-    def __init__(self, environment: StoreEnvironment, table: SegmentTable, room: DiskSpaceGuard) -> None:
-        self._environment, self._table, self._room = environment, table, room
-        self._releasing: Future[bool] | None = None  # the job that punches holes in the file
-        self._changed: set[int] = set()
-        """The data ids that the last `_step` was given."""
-        self._failed_ms: int | None = None
-        self._began: tuple[int, int] | None = None
-        """The start time of the portion in progress, and the journal's last group at that time."""
-        self._pause = (0, 0)
-        """The start and end of the pause during which no portion begins."""
-
-    def release(self, submit: Callable[[Callable[[], bool]], "Future[bool]"], wake: Callable[[], None]) -> bool:
-        """Give some space back, through `submit`. Return whether there may be more to do now.
-
-        Raises DamagedStoreError.
-        """
-        environment, table = self._environment, self._table
-        if self._releasing is not None:
-            if not self._releasing.done():
-                return False
-            finished, self._releasing = self._releasing, None
-            if finished.exception() is not None or not finished.result():
-                table.legacy_changed |= self._changed
-            self._failed_ms = None if finished.result() else environment.now_ms()
-        space = environment.legacy_space
-        if space is None or not space.can_punch or not table.legacy or (space.is_done and not table.legacy_changed):
-            return False
-        if self._failed_ms is not None and abs(environment.now_ms() - self._failed_ms) < RETRY_MS:
-            return False
-        self._changed, table.legacy_changed = table.legacy_changed, set()
-        self._releasing = submit(partial(self._step, space, self._changed))
-        self._releasing.add_done_callback(lambda _: wake())
-        return self._releasing.done()
-
-    @property
-    def is_releasing(self) -> bool:
-        """Whether another thread may be using the file."""
-        return self._releasing is not None
-
-    def _step(self, space: LegacySpaceReclaimer, changed: set[int]) -> bool:
-        """Punch holes where the index has no batches any more. Any thread may: a commit that it sees is durable."""
-        environment = self._environment
-        try:
-            with environment.reading(), environment.begin() as txn:
-                rows = ChecksummedRows(txn, environment.db)
-                # The offset ranges (base, end) that the index still has in the legacy file.
-                named = {data: [block[:2] for block in blocks_in(rows, data, LEGACY)] for data in sorted(changed)}
-        except lmdb.ReadersFullError:
-            return False
-        except STRUCTURE_ERRORS as error:
-            raise layout.damaged(str(error)) from error
-        return space.step(named)
-
-    def wanted(self, group: int, *, is_paced: bool) -> Iterator[int]:
-        """Yield the data ids of which a portion may be moved now. No checkpoint is under way.
-
-        `group` is the number of the journal's last group.
-        """
-        space, table = self._environment.legacy_space, self._table
-        if space is None or not table.legacy or self.is_releasing:
-            return
-        if space.can_punch and (table.legacy_changed or not space.is_done):
-            return
-        now_ms = self._environment.now_ms()
-        if self._began is not None:
-            (began_ms, group_at_start), self._began = self._began, None
-            pause_ms = 0 if group == group_at_start else PAUSE_FACTOR * (now_ms - began_ms)
-            self._pause = (now_ms, now_ms + min(pause_ms, LONGEST_PAUSE_MS))
-        if is_paced and self._pause[0] <= now_ms < self._pause[1]:
-            return
-        if not self._fits(space):
-            self._pause = (now_ms, now_ms + RETRY_MS)
-            return
-        self._began = (now_ms, group)
-        yield from table.legacy
-
-    def _fits(self, space: LegacySpaceReclaimer) -> bool:
-        """Return whether a move fits. It must not fill the store, even if a disk snapshot keeps the freed space."""
-        disk_space = self._room
-        disk_space.update()
-        remaining_bytes, two_portions_bytes = self._table.legacy_bytes(), 2 * MOVE_BYTES
-        if remaining_bytes <= two_portions_bytes and remaining_bytes + two_portions_bytes <= disk_space.figures.free:
-            # The last portions may use the space that is otherwise left free: the whole file is deleted afterwards.
-            return True
-        needed = two_portions_bytes if space.can_punch else remaining_bytes + two_portions_bytes
-        return disk_space.figures.used + needed <= RESUME_SHARE * disk_space.figures.capacity
 
 
 # ---- scheduling
@@ -350,7 +236,6 @@ class Checkpointer:
         self._damaged: dict[tuple[int, int], tuple[int, int]] = {}
         """Damaged segments by data id and segment, with their log's (cuts, first offset) at that time. They are not
         moved until a repair, a truncation or a trim changes that pair."""
-        self._legacy = LegacyMigrationScheduler(store.environment, store.segments, store.room)
         self._looked_ms: int | None = None  # when the segments to rewrite were last looked for
         self._executor: Executor | None = None
         self._wake: Callable[[], None] = lambda: None
@@ -369,12 +254,11 @@ class Checkpointer:
 
         Raises CommitFailedError, DamagedStoreError, StoreFullError.
         """
-        can_release = self._legacy.release(self._submit, self._wake)
         self.remove_files()
         if not self._running:
             self._begin(is_urgent=False)
         if not self._running or not all(job.done() for job in self._jobs):
-            return can_release
+            return False
         self.finish()
         self.remove_files()
         return True
@@ -417,8 +301,6 @@ class Checkpointer:
                 if key in self._targets and self._targets[key].segment == segment:
                     del self._targets[key]
             removals.append(partial(environment.segments.remove, segment))
-        if environment.legacy_bytes and not table.legacy and not self._legacy.is_releasing:
-            removals.append(environment.drop_legacy())
         if removals:
             self._removals.begin(self._store.appended, environment.now_ms())
             self._removing = self._submit(partial(self._remove, removals))
@@ -511,14 +393,12 @@ class Checkpointer:
 
     def _others(self) -> Iterator[tuple[int, int]]:
         """Yield what is moved for the sake of the disk's space, the most pressing first."""
-        store, journal = self._store, self._store.journal
+        store = self._store
         if not self.is_paused:
             yield from (
                 (data, INLINE) for data in takewhile(lambda _: store.room.growth > 0, store.segments.inline_full)
             )
             yield from self._to_rewrite()
-            legacy = self._legacy.wanted(journal.last, is_paced=self._executor is not None)
-            yield from ((data, LEGACY) for data in legacy)
 
     def _plan_releases(self) -> bool:
         """Queue the trimmed logs for a checkpoint when that is due. Return whether they are too urgent to be paced."""
@@ -571,8 +451,6 @@ class Checkpointer:
         row, memtable = store.rows()[local], store.memtables.get(data)
         if source != INLINE:
             stored = row if memtable is None else memtable.stored
-            if source == LEGACY:
-                return SegmentWrite(local, stored, None, source, self._target(row, source))
             return self._rewrite(
                 SegmentWrite(local, stored, None, source, None, store.segments.rows[data, source].live), source
             )
@@ -599,7 +477,7 @@ class Checkpointer:
 
     def _target(self, row: layout.LogRow, source: int) -> ActiveSegment:
         """Take the log's open segment out of `_targets`, or begin a new one. `_tidy` puts it back after the commit."""
-        limit = min(max(row.state.size_bytes // SEGMENT_SHARE, SEGMENT_BYTES[0]), SEGMENT_BYTES[1])
+        limit = segment_limit(row)
         if source != INLINE and self._targets.get((row.data, False), (None,))[0] == source:
             del self._targets[row.data, False]
         target = self._targets.pop((row.data, source != INLINE), None)
@@ -658,10 +536,7 @@ class Checkpointer:
     def _apply(self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult) -> None:
         move, data = running.move, running.move.row.data
         for block in moved.replaced:
-            if block.segment == LEGACY:
-                state.blocks.cut_legacy(data, block, block.base, moved.legacy_end or block.end)
-            else:
-                state.blocks.remove(data, block)
+            state.blocks.remove(data, block)
         if moved.replaced and (last := moved.replaced[-1]).segment >= FIRST_SEGMENT:
             state.blocks.note_start(data, last.segment, last.end)  # its blocks are moved in order
         if move.memtable is None or running.memtable is None:
@@ -698,6 +573,11 @@ class Checkpointer:
                 store.note_growth(memtable)
                 if memtable.stored.state.first_offset < store.rows()[memtable.local].state.first_offset:
                     store.trimmed[data] = None
+
+
+def segment_limit(row: LogRow) -> int:
+    """Return the size at which a segment of this log is closed."""
+    return min(max(row.state.size_bytes // SEGMENT_SHARE, SEGMENT_BYTES[0]), SEGMENT_BYTES[1])
 
 
 def _weight(move: SegmentWrite) -> int:

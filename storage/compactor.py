@@ -21,7 +21,6 @@ import lmdb
 from penstock import _system
 from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.storage import layout
-from penstock.storage.blocks import LEGACY
 from penstock.storage.compaction import (
     SALT_BYTES,
     CompactionParameters,
@@ -35,11 +34,9 @@ from penstock.storage.errors import (
     DamagedBlockError,
     DamagedStoreError,
     LogDroppedError,
-    SegmentGoneError,
     StaleCompactionError,
     StorageError,
 )
-from penstock.storage.legacy import LEGACY_FILE, LegacyStoreFile
 from penstock.storage.log import Log
 from penstock.storage.segment_files import SegmentFiles
 from penstock.storage.snapshots import BlockParts, LogSnapshotSource
@@ -57,8 +54,6 @@ class ReadOnlyEnvironment:
 
     def __init__(self, path: Path) -> None:
         self.segments = SegmentFiles(path / SEGMENTS)
-        self._path = path
-        self._legacy: LegacyStoreFile | None = None
         # The map leaves room for growth, because the node goes on writing.
         map_bytes = 2 * (path / DATA_FILE).stat().st_size + _system.address_space_share(MAP_BYTES)
         self._lmdb = lmdb.open(
@@ -68,7 +63,6 @@ class ReadOnlyEnvironment:
 
     def close(self) -> None:
         """Close the store."""
-        self._legacy = None
         self._lmdb.close()
 
     def begin(self) -> Any:
@@ -87,14 +81,6 @@ class ReadOnlyEnvironment:
             return read()
         finally:
             signal.alarm(0)
-
-    def legacy(self) -> LegacyStoreFile:
-        """Return the file with the batches from before a migration of the format. Raises SegmentGoneError."""
-        try:
-            self._legacy = self._legacy or LegacyStoreFile(self._path / LEGACY_FILE)
-        except (FileNotFoundError, DamagedStoreError) as error:
-            raise SegmentGoneError(LEGACY) from error
-        return self._legacy
 
     def report_damage(self, error: DamagedStoreError) -> None:
         """Nothing to do: the last frame of the compaction reports the damage."""

@@ -60,10 +60,8 @@ def figures(environment: StoreEnvironment, segments: SegmentTable | None = None)
         if segments is None:
             segments = SegmentTable()
             segments.update(read_segment_rows(ChecksummedRows(txn, environment.db)))
-    other_files_bytes = (
-        segments.file_bytes + environment.legacy_bytes + (environment.path / JOURNAL_FILE).stat().st_size
-    )
-    disk = min(environment.disk_bytes(), environment.paged_bytes()) + other_files_bytes + environment.legacy_spare_bytes
+    other_files_bytes = segments.file_bytes + (environment.path / JOURNAL_FILE).stat().st_size
+    disk = min(environment.disk_bytes(), environment.paged_bytes()) + other_files_bytes
     return Figures(
         state_bytes + max(0, other_files_bytes - segments.deleted_bytes), disk, environment.free_bytes(), state_bytes
     )

@@ -65,7 +65,7 @@ class StoreSizes(NamedTuple):
     state: int
     """Pages of the state store that have rows."""
     files: int
-    """Segments and the legacy file."""
+    """Segments."""
     pending: int
     """Batches that are in the journal alone."""
     journal: int
@@ -125,7 +125,7 @@ class DiskSpaceGuard:
         """Read the free space, set `growth`, and return the capacity."""
         environment, options = self._environment, self._environment.options
         self._free = environment.free_bytes()
-        disk = environment.disk_bytes() + self._files + environment.legacy_spare_bytes
+        disk = environment.disk_bytes() + self._files
         self._disk = disk + self._journal
         taken = disk - environment.ballast.size_bytes
         available = self._free - environment.reserve_bytes - max(0, environment.journal_bytes - self._journal)

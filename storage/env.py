@@ -1,7 +1,7 @@
-"""The open files of a store: the LMDB environment of the state store, the journal, the segments and the legacy file.
+"""The open files of a store: the LMDB environment of the state store, the journal and the segments.
 
-The state store has the index and all state, the write-ahead journal the latest appends, the segments the older batches,
-and the legacy file those from before a migration. All disk access goes through a `StoreEnvironment`.
+The state store has the index and all state, the write-ahead journal the latest appends, and the segments the older
+batches. All disk access of an open store goes through a `StoreEnvironment`.
 
 Two kinds of space are set aside: `reserve_bytes` are left free on the file system, and the ballast (see below) is
 allocated in advance. The map is LMDB's memory map of the state store, and a key space is one of its named databases.
@@ -16,8 +16,8 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,14 +25,12 @@ from typing import Any
 import lmdb
 
 from penstock import _system
-from penstock.storage.blocks import LEGACY
 from penstock.storage.directory import (
     DATA_FILE,
     JOURNAL_FILE,
     READERS_FILE,
     SEGMENTS,
     lock_directory,
-    migrate,
 )
 from penstock.storage.errors import (
     CommitFailedError,
@@ -41,12 +39,10 @@ from penstock.storage.errors import (
     NewerFormatError,
     NotFormattedError,
     OlderFormatError,
-    SegmentGoneError,
     StorageError,
 )
 from penstock.storage.journal_file import StoreJournalFile
-from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, U64, damaged, unseal
-from penstock.storage.legacy import FORMATS, LEGACY_FILE, LegacySpaceReclaimer, LegacyStoreFile, OldFormatStore
+from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, damaged, unseal
 from penstock.storage.locks import Found, StateReaders
 from penstock.storage.meta_pages import (
     EXISTING_FILE,
@@ -122,15 +118,15 @@ class DiskBallast:
             if not self._failed:
                 remedy = remedy_of(error) or "check the disk"
                 _log.warning("cannot allocate the ballast of %s, will retry: %s; %s", self.file, error, remedy)
-                with suppress(OSError):  # after a migration there is none at all, and deleting needs some
-                    self._allocate_to(needed, needed + min(self.kept_bytes, _free_bytes(self.file) // 3))
+                with suppress(OSError):  # after a conversion there is none at all, and deleting needs some
+                    self._allocate_to(needed, needed + min(self.kept_bytes, free_bytes(self.file) // 3))
             return False
         self.is_over_quota = False
         return True
 
     def _allocate_to(self, needed: int, end: int) -> None:
         """Check the free space first. Some file systems use up all of it before they report that it is not enough."""
-        if end - self.file.stat().st_blocks * 512 > max(0, _free_bytes(self.file) - self.leaves_bytes):
+        if end - self.file.stat().st_blocks * 512 > max(0, free_bytes(self.file) - self.leaves_bytes):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         if (start := max(needed, self._allocated)) < end:
             with self.file.open("r+b", buffering=0) as file:
@@ -138,7 +134,8 @@ class DiskBallast:
             self._allocated, self._length = end, max(self._length, end)
 
 
-def _free_bytes(path: Path) -> int:
+def free_bytes(path: Path) -> int:
+    """Return the free space that this process may use on the file system of `path`."""
     stats = os.statvfs(path)
     return stats.f_bavail * stats.f_frsize
 
@@ -157,7 +154,7 @@ MAP_BYTES = 1 << 30
 SMALLEST_JOURNAL_BYTES = 64 * 1024
 _META_BYTES = 2 * 4096
 _IDENTITY = (b"format", b"cluster_id", b"node_id", b"store_id")
-_STATE_NOTE, _JOURNAL_NOTE = range(2)  # where the lock file notes the last commit, and the last synced group
+STATE_NOTE, _JOURNAL_NOTE = range(2)  # where the lock file notes the last commit, and the last synced group
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,13 +177,27 @@ class StoreOptions:
             raise StorageError(f"durability {self.durability!r} is not one of {', '.join(DURABILITIES)}")
 
 
+@contextmanager
+def opening_errors(path: Path) -> Iterator[None]:
+    """Raise what fails while a store's files are opened as a StorageError that says what to do."""
+    try:
+        yield
+    except DamagedMetaPagesError as error:
+        raise damaged(str(error)) from error
+    except lmdb.Error as error:
+        raise unreadable(f"{path} cannot be opened", error) from error
+    except OSError as error:
+        remedy = remedy_of(error) or "check the disk"
+        raise StorageError(f"{path} cannot be opened: {error}; {remedy}") from error
+
+
 class StoreEnvironment:
     """The files of an open store. `db[name]` is the handle of a key space of the state store."""
 
     def __init__(
         self, path: Path, options: StoreOptions, cluster_id: str | None = None, node_id: int | None = None
     ) -> None:
-        """Migrates a store of an older format, unless it belongs to another cluster or node than the given ones.
+        """Open a store of the current format. If `cluster_id` or `node_id` is given, it must belong to it.
 
         Raises NotFormattedError, StoreLockedError, NewerFormatError, OlderFormatError, ForeignStoreError,
         DamagedStoreError, StorageError.
@@ -200,31 +211,18 @@ class StoreEnvironment:
         self.is_open = True
         """False from the beginning of `close` on, and when the state store has lost its map."""
         self.segments = SegmentFiles(path / SEGMENTS)
-        self.legacy_space: LegacySpaceReclaimer | None = None
-        self._unneeded_bytes = 0  # the size of a legacy file in which no log ever had batches
-        self._legacy: LegacyStoreFile | None = None
         self._readers = StateReaders()
-        with ExitStack() as closing:
-            try:
-                self._lock = lock_directory(path)
-                closing.callback(os.close, self._lock)
-                self._open(closing, cluster_id, node_id)
-            except DamagedMetaPagesError as error:
-                raise damaged(str(error)) from error
-            except lmdb.Error as error:
-                raise unreadable(f"{path} cannot be opened", error) from error
-            except OSError as error:
-                remedy = remedy_of(error) or "check the disk"
-                raise StorageError(f"{path} cannot be opened: {error}; {remedy}") from error
+        with ExitStack() as closing, opening_errors(path):
+            self._lock = lock_directory(path)
+            closing.callback(os.close, self._lock)
+            self._open(closing, cluster_id, node_id)
             self._closing = closing.pop_all()
 
     def _open(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
         self._check_length(_META_BYTES)  # LMDB would create a new store in an empty file
-        self._migrate(cluster_id, node_id)
         self._open_state(closing, cluster_id, node_id)
         self.db = {name: self.lmdb.open_db(name.encode(), create=False) for name in DATABASES}
         self._fit_map()
-        self._open_legacy()
         self.journal_file = StoreJournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
         closing.callback(self.journal_file.close)
         self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
@@ -235,23 +233,6 @@ class StoreEnvironment:
         )
         self.ballast = DiskBallast(self.path / DATA_FILE, self._share(self.options.ballast_bytes), self.journal_bytes)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
-
-    def _migrate(self, cluster_id: str | None, node_id: int | None) -> None:
-        """Migrate the store if it has format 3 to 5."""
-        file = self.path / DATA_FILE
-        # Below level `commit`, a power loss may have left an older format with any meta pages; its data is lost anyway.
-        commit = read_meta_page(file).commit if self.options.durability == "commit" else None
-        try:
-            old = OldFormatStore(file)
-        except DamagedStoreError:
-            if (self.path / JOURNAL_FILE).exists():  # format 6 or later, perhaps in a newer format of LMDB
-                return
-            raise
-        if old.format in FORMATS:
-            if commit is not None:
-                check_commit_number(file, self._lock, commit, _STATE_NOTE)
-            check_identity(self, old.identity(), cluster_id, node_id)
-            migrate(self.path, old, max(old.pages.commit, noted_commit(self._lock, _STATE_NOTE)))
 
     def _open_state(self, closing: ExitStack, cluster_id: str | None, node_id: int | None) -> None:
         """Open and check DATA_FILE."""
@@ -266,29 +247,12 @@ class StoreEnvironment:
             self.db = {"store": self.lmdb.open_db(b"store", create=False)}
         except lmdb.NotFoundError as error:
             raise no_store(self.path) from error
-        if check_format(self) in FORMATS:  # before opening other key spaces: a newer format may not have them
+        if check_format(self) < FORMAT_VERSION:  # before opening other key spaces: a newer format may not have them
             raise damaged(f"{file} has an older format and cannot be read")
-        check_commit_number(file, self._lock, meta.commit, _STATE_NOTE)
+        check_commit_number(file, self._lock, meta.commit, STATE_NOTE)
         self.identity = read_identity(self)
-        check_identity(self, self.identity, cluster_id, node_id)
+        check_identity(self.path, self.identity, cluster_id, node_id)
         self._allocate_readers(readers)
-
-    def _open_legacy(self) -> None:
-        """Open the legacy file if the state store refers to it. The store finds out later whether a log needs it."""
-        file = self.path / LEGACY_FILE
-        if not file.exists():
-            return
-        with self.begin() as txn:
-            row = txn.get(b"legacy", db=self.db["store"])
-            length = None if row is None else U64.unpack(unseal(b"legacy", row))[0]
-        with suppress(DamagedStoreError):  # its batches count as damaged then
-            self._legacy = None if length is None else LegacyStoreFile(file)
-        if self._legacy is None:
-            self._unneeded_bytes = max(1, file.stat().st_blocks * 512)
-            return
-        if self._legacy.pages.length != length:
-            raise damaged(f"{file} is not the file that was migrated")
-        self.legacy_space = LegacySpaceReclaimer(self._legacy.pages)
 
     def _share(self, wanted_bytes: int) -> int:
         size = small_share(self.path, wanted_bytes)
@@ -311,7 +275,6 @@ class StoreEnvironment:
     def close(self) -> None:
         """Close all files and release the lock."""
         self.is_open = False
-        self._legacy = self.legacy_space = None
         self._closing.close()
 
     def now_ms(self) -> int:
@@ -350,7 +313,7 @@ class StoreEnvironment:
     def after_commit(self) -> None:
         """Record the commit's number, and maintain ballast and map. Called after each commit."""
         _system.flush_drive(self._lock)  # on macOS, LMDB leaves the commit's meta page in the drive's cache
-        note_commit(self._lock, self.commit_number(), _STATE_NOTE)
+        note_commit(self._lock, self.commit_number(), STATE_NOTE)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
         self._fit_map()
 
@@ -390,7 +353,7 @@ class StoreEnvironment:
         """
         file.replace(self.path / DATA_FILE)
         sync_directory(self.path)
-        note_commit(self._lock, commit, _STATE_NOTE)
+        note_commit(self._lock, commit, STATE_NOTE)
 
     # ---- the other files
 
@@ -401,37 +364,6 @@ class StoreEnvironment:
     def noted_synced(self) -> int:
         """Return what `note_synced` has recorded, or less."""
         return noted_commit(self._lock, _JOURNAL_NOTE)
-
-    def legacy(self) -> LegacyStoreFile:
-        """Return the legacy file. Raises SegmentGoneError."""
-        legacy = self._legacy
-        if legacy is None:
-            raise SegmentGoneError(LEGACY)
-        return legacy
-
-    @property
-    def legacy_bytes(self) -> int:
-        """The bytes in use in the legacy file, or 0 if there is none."""
-        space = self.legacy_space
-        return self._unneeded_bytes if space is None else max(1, space.sizes[0])
-
-    @property
-    def legacy_spare_bytes(self) -> int:
-        """The disk space that the legacy file takes beyond `legacy_bytes`, and is about to give back."""
-        space = self.legacy_space
-        return 0 if space is None else space.sizes[1]
-
-    def drop_legacy(self) -> Callable[[], None]:
-        """Stop using the legacy file. Return a slow function that deletes it. Reads in progress can still finish."""
-        # Keeps the file open until `remove` runs: closing it after the unlink frees its space, which is the slow part.
-        held = [self._legacy]
-        self._legacy, self.legacy_space, self._unneeded_bytes = None, None, 0
-
-        def remove() -> None:
-            (self.path / LEGACY_FILE).unlink(missing_ok=True)
-            held.clear()
-
-        return remove
 
     # ---- space
 
@@ -458,7 +390,7 @@ class StoreEnvironment:
 
     def free_bytes(self) -> int:
         """Return the free space on the file system that this process may use."""
-        return 0 if self.ballast.is_over_quota else _free_bytes(self.path)
+        return 0 if self.ballast.is_over_quota else free_bytes(self.path)
 
     def lacks_inodes(self) -> bool:
         """Whether the file system can take no further file. Some have no limit, and count none."""
@@ -529,13 +461,11 @@ def read_identity(environment: StoreEnvironment) -> StoreIdentity:
     return StoreIdentity(values[1].decode(), LOCAL.unpack(values[2])[0], values[3])
 
 
-def check_identity(
-    environment: StoreEnvironment, found: StoreIdentity, cluster_id: str | None, node_id: int | None
-) -> None:
+def check_identity(path: Path, found: StoreIdentity, cluster_id: str | None, node_id: int | None) -> None:
     """Refuse the store of another cluster or node. Raises ForeignStoreError."""
     if cluster_id is not None and found.cluster_id != cluster_id:
-        text = f"{environment.path} belongs to cluster {found.cluster_id!r}, not {cluster_id!r}"
+        text = f"{path} belongs to cluster {found.cluster_id!r}, not {cluster_id!r}"
         raise ForeignStoreError(f"{text}; correct data_dir")
     if node_id is not None and found.node_id != node_id:
-        text = f"{environment.path} belongs to node {found.node_id}, not {node_id}"
+        text = f"{path} belongs to node {found.node_id}, not {node_id}"
         raise ForeignStoreError(f"{text}; correct data_dir or node_id")

@@ -36,15 +36,6 @@ class SegmentGoneError(StorageError):
         """The batches that cannot be read, if this is damage."""
 
 
-class UnreadableBatchError(SegmentGoneError):
-    """A batch is missing in the file of an older store format. That is damage only if the index still lists it."""
-
-    def __init__(self, segment: int, offset: int, damage: "DamagedStoreError") -> None:
-        super().__init__(segment)
-        self.offset = offset
-        self.damage = damage
-
-
 class SnapshotRevokedError(StorageError):
     """A reader has lost its transaction while it read a segment (locks.StateReaders). It must begin again."""
 
@@ -69,8 +60,8 @@ class DamagedStoreError(StorageError):
 class DamagedBlockError(DamagedStoreError):
     """The batches of [start, end) of one log cannot be read. The rest of the store goes on, and a `Repair` mends them.
 
-    `segment` is the segment that has them, or INLINE or LEGACY. With an empty range, any block of that segment may be
-    damaged.
+    `segment` is the segment that has them, or INLINE or UNREADABLE. With an empty range, any block of that segment may
+    be damaged.
     """
 
     def __init__(self, key: "PartitionKey", start: int, end: int, segment: int, what: str) -> None:

@@ -8,7 +8,7 @@ from itertools import chain, filterfalse, islice, takewhile
 
 from penstock.storage import layout
 from penstock.storage.block_index import scan_blocks
-from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, encode
+from penstock.storage.blocks import INLINE, UNREADABLE, BlockIndexEntry, encode
 from penstock.storage.errors import DamagedBlockError
 from penstock.storage.layout import GARBAGE_ALL, LogRow
 from penstock.storage.state_transaction import StateStoreTransaction
@@ -80,8 +80,8 @@ class GarbageSweep:
         state, data = self._state, row.data
         if block.end <= below:
             state.blocks.remove(data, block)
-        elif block.segment == LEGACY:
-            state.blocks.cut_legacy(data, block, block.base, below)
+        elif block.segment == UNREADABLE:
+            state.blocks.cut_unreadable(data, block, block.base, below)
         elif block.segment == INLINE:
             try:
                 rest = encode(state.batches(row).rows_of(block, below, block.end, checked=False))

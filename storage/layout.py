@@ -45,7 +45,7 @@ from penstock.storage.types import APPEND_TIME, LogBatch, LogState, OpenTransact
 
 START_ID_BYTES = 16
 FORMAT_VERSION = 6
-"""The current format: journal, segments and state store. Formats 3 to 5 are one file with all batches (`legacy`)."""
+"""The current format: journal, segments and state store. Formats 3 to 5 were one file (`old_store`)."""
 FIRST_FORMAT = 3
 """The oldest format that can be read."""
 TRANSACTION_DATABASES = ("aborted", "aborted_known")

@@ -1,6 +1,6 @@
 """Reads an LMDB file that no longer changes, page by page and without mmap. Any thread may use it.
 
-The store reads its segments and its legacy file this way. Unlike LMDB, this reader needs no address space, says where
+The store reads segments and older formats this way. Unlike LMDB, this reader needs no address space, says where
 pages and values are, and survives any content: what does not fit LMDB 0.9's format for 64 bits (mdb.c: MDB_meta,
 MDB_db, MDB_page, MDB_node) is a DamagedStoreError. It reads only key spaces without duplicates and with keys in byte
 order. The caller must check each row's CRC.
@@ -117,10 +117,6 @@ class LmdbPageReader:
         if tree.height > _MAX_DEPTH or bool(tree.height) != bool(tree.entries):
             raise damaged(f"{self.path} has a tree of height {tree.height} with {tree.entries} rows")
         return tree
-
-    def disk_bytes(self) -> int:
-        """Return what the file takes on the disk."""
-        return os.fstat(self._descriptor).st_blocks * 512
 
     def open_for_writing(self) -> BinaryIO:
         """Open the same file once more. Raises OSError, also if another file has its name by now."""

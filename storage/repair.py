@@ -1,8 +1,8 @@
 """The store's part of a repair: finding damaged batches, reading a range for another replica, and replacing one.
 
-A repair replaces damaged batches with copies from other replicas. INLINE and LEGACY stand for the batches that are in
-the LMDB database or in an older format's file, not in a segment. `row` is a log's stored state, and `data` the id that
-prefixes its keys. The store lists each aborted transaction (an "abort") under the offset of its marker.
+A repair replaces damaged batches with copies from other replicas. INLINE stands for the batches that are in the LMDB
+database, not in a segment. `row` is a log's stored state, and `data` the id that prefixes its keys. The store lists
+each aborted transaction (an "abort") under the offset of its marker.
 
 Any thread may call the functions that take a log. They report the damage that they meet, as every read does.
 
@@ -17,11 +17,10 @@ from typing import NamedTuple
 
 from penstock.storage import layout
 from penstock.storage.block_index import blocks_in
-from penstock.storage.blocks import INLINE, LEGACY
+from penstock.storage.blocks import INLINE
 from penstock.storage.directory import DATA_FILE, SEGMENTS
 from penstock.storage.errors import DamagedBlockError, SegmentGoneError, StaleCompactionError
 from penstock.storage.layout import LogRow
-from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT
 from penstock.storage.rows import ChecksummedRows
@@ -37,8 +36,8 @@ RANGE_BYTES = 1024 * 1024
 
 
 def file_of(segment: int) -> str:
-    """Return the file that has the blocks of a segment, or of INLINE or LEGACY, as a path in the store's folder."""
-    return {INLINE: DATA_FILE, LEGACY: LEGACY_FILE}.get(segment) or f"{SEGMENTS}/{segment_name(segment)}"
+    """Return the file that has the blocks of a segment, or of INLINE, as a path in the store's folder."""
+    return DATA_FILE if segment == INLINE else f"{SEGMENTS}/{segment_name(segment)}"
 
 
 # ---- reading
@@ -81,7 +80,7 @@ def read_range(log: Log, start: int, end: int, max_bytes: int = RANGE_BYTES) -> 
 
 
 def ranges_in(log: Log, segment: int) -> list[tuple[int, int]]:
-    """Return the ranges of offsets that a log has in a segment, or in INLINE or LEGACY."""
+    """Return the ranges of offsets that a log has in a segment, or in INLINE or UNREADABLE."""
     ranges: list[tuple[int, int]] = []
     for block in log.look(lambda snapshot: list(blocks_in(snapshot.rows, snapshot.data, segment))):
         start = ranges.pop()[0] if ranges and ranges[-1][1] == block.base else block.base

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, InvalidBatchError
 from penstock.protocol.payload import check_payload, times_of
-from penstock.storage.blocks import BLOCK_BATCHES, LEGACY
+from penstock.storage.blocks import BLOCK_BATCHES
 from penstock.storage.layout import BatchHead, damaged
 from penstock.storage.snapshots import LogBatchReader, LogSnapshot
 from penstock.storage.types import APPEND_TIME, LogBatch, PartitionKey
@@ -81,9 +81,7 @@ class SearchStep(NamedTuple):
         if stored and so_far_ms(start) < self.timestamp_ms:
             start += bisect_left(stored, self.timestamp_ms, key=so_far_ms)
         for count, block in enumerate(batches.blocks(start, end), 1):
-            if block.segment == LEGACY:  # it has an index of its own
-                return max(start, batches.skip_before(self.timestamp_ms)), min(end, block.end)
-            if block.max_time_ms >= self.timestamp_ms:
+            if block.may_reach(self.timestamp_ms):
                 return start, min(end, block.end)
             start = block.end
             if count == STEP_BLOCKS:

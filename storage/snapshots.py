@@ -2,8 +2,8 @@
 
 The row is the log's state, and the memtable has its latest batches. The state store is the LMDB database that indexes
 the older ones, in blocks. A head is a batch's metadata, and `data` is the id that prefixes a log's keys. A block is in
-a segment file, INLINE in the state store, or in the LEGACY file of an older format. The state store "names" a segment
-or a batch while its index refers to it. `local` is a log's permanent id in this store.
+a segment file, or INLINE in the state store. The state store "names" a segment while its index refers to it. `local` is
+a log's permanent id in this store.
 
 A group commit to the journal first adds to the memtable, and then replaces the row. Readers take the row first.
 
@@ -14,15 +14,15 @@ this gap waits until it is over, and begins again. It never waits for the disk t
 import threading
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from operator import call, itemgetter
 from typing import Any, NamedTuple, Protocol
 
 from penstock.storage import layout
 from penstock.storage.block_index import block_before, read_inline, read_segment_row
-from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, DecodedBlock, unpack_block
-from penstock.storage.errors import DamagedBlockError, DamagedStoreError, SegmentGoneError, UnreadableBatchError
+from penstock.storage.blocks import INLINE, UNREADABLE, BlockIndexEntry, DecodedBlock, unpack_block
+from penstock.storage.errors import DamagedBlockError, DamagedStoreError, SegmentGoneError
 from penstock.storage.layout import NO_TIME, OFFSET_KEY, BatchHead, BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import read_producer
@@ -52,40 +52,12 @@ class SegmentReader(Protocol):
         ...
 
 
-class LegacyFileReader(Protocol):
-    """What readers need of the file of format 3 to 5 (legacy.LegacyStoreFile). Ranges are as in this module."""
-
-    def heads(self, data: int, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
-        """Yield base offsets and heads."""
-        ...
-
-    def whole(self, data: int, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
-        """Yield batches with their heads."""
-        ...
-
-    def rows(self, data: int, start: int, end: int) -> Iterator[BatchRow]:
-        """Yield checked rows."""
-        ...
-
-    def indexed_before(self, data: int, timestamp_ms: int) -> int:
-        """Return the offset of a batch before which all timestamps are lower than `timestamp_ms`."""
-        ...
-
-    def damaged_range(self, data: int, offset: int, start: int, end: int) -> tuple[int, int]:
-        """Return a range around an offset that cannot be read. Its bounds are those of batches, or the given ones."""
-        ...
-
-
 class BatchFiles(Protocol):
     """The files beside the state store."""
 
     @property
     def segments(self) -> SegmentReader:
         """The segments."""
-        ...
-
-    def legacy(self) -> LegacyFileReader:
-        """Return the file of format 3 to 5. Raises SegmentGoneError."""
         ...
 
 
@@ -124,10 +96,7 @@ class LogBatchReader:
         """Yield batches with their heads."""
         for block in self.blocks(start, end):
             with self._reading(block) as length:
-                if block.segment == LEGACY:
-                    yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))
-                else:
-                    yield from self._decoded(block, length, payloads=True).batches(start, end)
+                yield from self._decoded(block, length, payloads=True).batches(start, end)
         for key, row, payload in self._pending_rows(start, end):
             head, (data, base) = layout.head_of(row), OFFSET_KEY.unpack(key)
             yield layout.batch_of(data, base, head, payload), head
@@ -164,13 +133,7 @@ class LogBatchReader:
             block = self._block_holding((start + end) // 2)
             start, end = (block.end, end) if block.max_so_far_ms < timestamp_ms else (start, block.base)
         for block in self.blocks(start, self.stored_end):
-            if block.segment == LEGACY:
-                indexed = 0
-                with self._reading(block), suppress(DamagedStoreError):  # the index only saves time
-                    indexed = self._files.legacy().indexed_before(self._row.data, timestamp_ms)
-                if indexed < block.end:
-                    return max(start, block.base, indexed)
-            elif block.max_time_ms >= timestamp_ms:
+            if block.may_reach(timestamp_ms):
                 return max(start, block.base)
         return max(start, self.stored_end)
 
@@ -195,11 +158,8 @@ class LogBatchReader:
         if start >= end:
             return
         with self._reading(block) as length:
-            if block.segment == LEGACY:
-                yield from self._files.legacy().rows(self._row.data, start, end)
-            else:
-                decoded = self._decoded(block, length, payloads=True)
-                yield from decoded.rows(start, end) if checked else decoded.unchecked_rows(start, end)
+            decoded = self._decoded(block, length, payloads=True)
+            yield from decoded.rows(start, end) if checked else decoded.unchecked_rows(start, end)
 
     def _block_holding(self, offset: int) -> BlockIndexEntry:
         block = block_before(self._rows, self._row.data, offset + 1)
@@ -209,15 +169,14 @@ class LogBatchReader:
 
     def _heads_of(self, block: BlockIndexEntry, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
         with self._reading(block) as length:
-            if block.segment == LEGACY:
-                yield from self._files.legacy().heads(self._row.data, max(start, block.base), min(end, block.end))
-            else:
-                yield from self._decoded(block, length, payloads=False).heads(start, end)
+            yield from self._decoded(block, length, payloads=False).heads(start, end)
 
     def _decoded(self, block: BlockIndexEntry, length: int, *, payloads: bool) -> DecodedBlock:
         data = self._row.data
         if block.segment == INLINE:
             return DecodedBlock(data, block, *read_inline(self._rows, data, block, payloads=payloads))
+        if block.segment == UNREADABLE:
+            raise layout.damaged("they could not be read when the store was converted")
         parts = self._away(partial(self._files.segments.read, block.segment, length, block.number, payloads=payloads))
         return DecodedBlock(data, block, *parts)
 
@@ -225,17 +184,13 @@ class LogBatchReader:
     def _reading(self, block: BlockIndexEntry) -> Iterator[int]:
         """Wrap the reading of a block, so that damage is blamed on its batches only. Yield its segment's length."""
         length = 0
-        if block.segment not in (INLINE, LEGACY):
+        if block.segment != INLINE:
             segment = read_segment_row(self._rows, self._row.data, block.segment)
             if segment is None:
                 raise layout.damaged(f"the row of segment {block.segment} is missing")
             length = segment.file_bytes
         try:
             yield length
-        except UnreadableBatchError as error:
-            offsets = self._files.legacy().damaged_range(self._row.data, error.offset, block.base, block.end)
-            error.block = self._damaged(block, error.damage.what, offsets)
-            raise
         except SegmentGoneError as error:
             error.block = self._damaged(block, "the file is missing or cannot be opened", None)
             raise
@@ -261,7 +216,7 @@ class LogBatchReader:
 
 def _is_within(block: BlockIndexEntry, start: int, end: int) -> bool:
     """Whether the block's sums are those of batches in the range."""
-    return block.segment != LEGACY and start <= block.base and block.end <= end
+    return block.segment != UNREADABLE and start <= block.base and block.end <= end
 
 
 def _summary(base_and_head: tuple[int, BatchHead]) -> BatchSummary:
@@ -363,17 +318,13 @@ class LogSnapshotSource:
         return self.environment.away(rows.txn, read)
 
     def check_gone(self, data: int, error: SegmentGoneError) -> None:
-        """Raise DamagedStoreError if the state store still names a segment or a batch that was not found."""
+        """Raise DamagedStoreError if the state store still names a segment that was not found."""
         if self._is_named(data, error):
             raise damage_of(error) from None
 
     def _is_named(self, data: int, error: SegmentGoneError) -> bool:
         with self.environment.reading(), self.environment.begin() as txn:
             rows = ChecksummedRows(txn, self.environment.db)
-            if isinstance(error, UnreadableBatchError):
-                block = block_before(rows, data, error.offset + 1)
-                if block is None or block.segment != error.segment or block.end <= error.offset:
-                    return False
             return read_segment_row(rows, data, error.segment) is not None
 
 

@@ -22,7 +22,7 @@ import lmdb
 
 from penstock.storage import layout
 from penstock.storage.block_index import BlockIndexWriter
-from penstock.storage.blocks import LEGACY, BlockIndexEntry, EncodedBlock, encode
+from penstock.storage.blocks import UNREADABLE, BlockIndexEntry, EncodedBlock, encode
 from penstock.storage.errors import CommitFailedError, SegmentGoneError, StoreFullError
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.memtable import Memtable
@@ -160,8 +160,8 @@ class StateStoreTransaction:
         touched: dict[BlockIndexEntry, list[int]] = {}  # with the bounds of the ranges in each
         for start, end in ranges:
             for block in list(self.batches(row).blocks(start, end)):
-                if block.segment == LEGACY:
-                    self.blocks.cut_legacy(data, block, start, end)
+                if block.segment == UNREADABLE:
+                    self.blocks.cut_unreadable(data, block, start, end)
                 else:
                     touched.setdefault(block, []).extend((start, end))
         batches, kept = self.batches(row), list[BatchRow]()

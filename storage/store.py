@@ -7,11 +7,12 @@ from pathlib import Path
 import lmdb
 
 from penstock.storage import layout
-from penstock.storage.blocks import FIRST_SEGMENT, LEGACY
+from penstock.storage.blocks import FIRST_SEGMENT, INLINE
 from penstock.storage.checkpoints import Checkpointer
+from penstock.storage.conversion import convert
 from penstock.storage.directory import format_directory
 from penstock.storage.env import StoreEnvironment, StoreOptions
-from penstock.storage.errors import DamagedBlockError, DamagedStoreError, SegmentGoneError
+from penstock.storage.errors import DamagedBlockError, DamagedStoreError
 from penstock.storage.journal import JournalCursor
 from penstock.storage.journal_records import decode_journal_group
 from penstock.storage.log import Log
@@ -36,12 +37,7 @@ def check_files(store: InMemoryStoreState) -> list[int]:
     """
     lengths = store.environment.segments.lengths()
     for (data, segment), row in store.segments.rows.items():
-        is_there = segment < FIRST_SEGMENT or lengths.pop(segment, -1) >= row.file_bytes
-        try:
-            if segment == LEGACY:
-                store.environment.legacy()
-        except SegmentGoneError:
-            is_there = False
+        is_there = segment == INLINE or lengths.pop(segment, -1) >= row.file_bytes
         if not is_there and data in store.locals:
             key = store.rows()[store.locals[data]].key
             store.environment.report_damage(DamagedBlockError(key, 0, 0, segment, "the file is missing or cut short"))
@@ -106,9 +102,11 @@ class Store(InMemoryStoreState):
         """Open a store. If `cluster_id` or `node_id` is given, the store must belong to it.
 
         Raises NotFormattedError, StoreLockedError, NewerFormatError, OlderFormatError, ForeignStoreError,
-        DamagedStoreError. A store of an older format is migrated.
+        DamagedStoreError. A store of an older version is converted first, which may raise StoreFullError.
         """
-        environment = StoreEnvironment(path, options or StoreOptions(), cluster_id, node_id)
+        options = options or StoreOptions()
+        convert(path, options, cluster_id, node_id)
+        environment = StoreEnvironment(path, options, cluster_id, node_id)
         try:
             return cls(environment, environment.identity)
         except BaseException:

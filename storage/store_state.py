@@ -110,8 +110,7 @@ class InMemoryStoreState:
         environment = self.environment
         with environment.reading(), environment.begin() as txn:
             state_bytes = environment.used_bytes(txn)
-        files = self.segments.file_bytes + environment.legacy_bytes
-        return StoreSizes(state_bytes, files, self.pending_bytes, self.journal.file_bytes)
+        return StoreSizes(state_bytes, self.segments.file_bytes, self.pending_bytes, self.journal.file_bytes)
 
     def row(self, local: int) -> LogRow | None:
         """Return the row of a log."""

@@ -6,10 +6,11 @@ The consensus journal uses it too, so this module imports nothing from the store
 import errno
 import os
 
+FREE_SPACE = "free space on the disk"
 _NOT_THE_FILE = {
     (errno.ENOMEM,): "give the process more memory or address space (ulimit -v, LimitAS in systemd)",
     (errno.EMFILE, errno.ENFILE): "raise the limit of open files (ulimit -n, LimitNOFILE in systemd)",
-    (errno.ENOSPC, errno.EDQUOT): "free space on the disk",
+    (errno.ENOSPC, errno.EDQUOT): FREE_SPACE,
     (errno.EACCES, errno.EPERM): "let the node's user read and write all of its data directory",
     (errno.EROFS,): "mount the file system for writing",
     (errno.ENODEV, errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP): "use a file system that can map and lock files",

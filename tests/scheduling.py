@@ -57,7 +57,7 @@ COMPUTING = (
     "simulation/test_wrong_clocks.py",
     "storage/test_copying.py",
     "storage/test_garbage.py",
-    "storage/test_migration_model.py",
+    "storage/test_conversion_model.py",
     "storage/test_model.py",
 )
 """Long tests that only compute, and share no expensive fixture: they get the time that the others leave."""

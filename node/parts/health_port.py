@@ -1,4 +1,4 @@
-"""Builds the HTTP listener for metrics and health probes, and the one that answers while the store is compacted."""
+"""Builds the HTTP listener for metrics and health probes, and the one that answers before the node is there."""
 
 from functools import partial
 from typing import Any
@@ -49,14 +49,15 @@ def page_listener(
     return HttpListener(connect, address, tls_for_all, HttpLimits(MAX_CONNECTIONS, budget))
 
 
-def compacting_listener(address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:
-    """Return a listener for a node that compacts its store: it is alive, but not ready."""
-    return page_listener({METRICS: _compacting, LIVE: _live, READY: _compacting}, address, tls)
+def not_ready_listener(work: str, address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:
+    """Return a listener for a node that is alive, but not ready. `work` says why, such as "compacts its store"."""
+    not_ready = partial(_not_ready, work)
+    return page_listener({METRICS: not_ready, LIVE: _live, READY: not_ready}, address, tls)
 
 
 async def _live(_: str) -> HttpPage:
     return HttpPage(200, b"live\n")
 
 
-async def _compacting(_: str) -> HttpPage:
-    return HttpPage(503, b"not ready: the node compacts its store\n")
+async def _not_ready(work: str, _: str) -> HttpPage:
+    return HttpPage(503, f"not ready: the node {work}\n".encode())

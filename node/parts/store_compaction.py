@@ -9,11 +9,10 @@ import asyncio
 import logging
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from penstock.node.cluster.downtime_checks import objections, single_replica_partitions
-from penstock.node.network.tls.credentials import CertificateFileError, ClientListenerTls
 from penstock.node.parts.platform import HostPlatform, store_options
+from penstock.node.parts.probe_responder import ProbeResponder
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
@@ -32,47 +31,9 @@ from penstock.storage import (
 )
 from penstock.storage.directory import COPY, DATA_FILE
 
-if TYPE_CHECKING:
-    from penstock.node.network.http_server import HttpListener
-
-_probe_log = logging.getLogger("penstock.node.parts.stand_in")
 _log = logging.getLogger("penstock.node.parts.store_compaction")
-PROBE_STOP_GRACE_S = 1.0
 REPORT_S = 10.0
 """How often the log says how far a compaction is."""
-
-
-class CompactionProbeResponder:
-    """The listener that answers probes while a node compacts its store, until the node takes its port again.
-
-    The node has closed its listeners then. Without an answer, Kubernetes would kill it before the store is compacted.
-    Loop thread only.
-    """
-
-    def __init__(self, config: NodeConfig) -> None:
-        self._config = config
-        self._listener: HttpListener | None = None
-
-    async def open(self) -> None:
-        """Take the port for metrics and health, if the node has one. If that fails, log why: nothing depends on it."""
-        address, tls = self._config.metrics_listen, self._config.tls
-        if address is None:
-            return
-        from penstock.node.parts.health_port import compacting_listener  # noqa: PLC0415  most nodes need no HTTP
-
-        try:
-            listener = compacting_listener(address, None if tls is None else ClientListenerTls(tls))
-            await listener.start()
-        except (OSError, CertificateFileError) as error:
-            _probe_log.warning("probes get no answer at %s while the store is compacted: %s", address, error)
-        else:
-            self._listener = listener
-
-    async def close(self) -> None:
-        """Leave the port to the node."""
-        if self._listener is not None:
-            await self._listener.stop(PROBE_STOP_GRACE_S)
-            self._listener = None
 
 
 class StoreCompactionHandler:
@@ -134,7 +95,7 @@ class StoreCompactionHandler:
             _log.warning("%d partitions are unavailable until the store is compacted: %s", len(unavailable), names)
 
 
-async def compact_now(config: NodeConfig, platform: HostPlatform, probe_responder: CompactionProbeResponder) -> None:
+async def compact_now(config: NodeConfig, platform: HostPlatform, probe_responder: ProbeResponder) -> None:
     """Compact the store of a node that has just stopped. Raises DamagedStoreError, CommitFailedError; logs the rest.
 
     From then on `probe_responder` answers probes. The caller closes it before the node listens again.
@@ -146,7 +107,7 @@ async def compact_now(config: NodeConfig, platform: HostPlatform, probe_responde
 
     platform.catch_signals(end)
     _log.info("compacting the store")
-    await probe_responder.open()
+    await probe_responder.open("compacts its store")
     reporting = asyncio.get_running_loop().create_task(_report(config.store_dir / COPY / DATA_FILE))
     try:
         before, after = await in_thread(Work.STORE_FILES, compact_closed, config)

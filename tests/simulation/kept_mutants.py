@@ -12,7 +12,7 @@ from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.requests.queues import leader_reads
 from penstock.protocol.keepalive import BETWEEN_NODES, overridden
-from penstock.storage import directory
+from penstock.storage import conversion, directory
 from penstock.storage.state_transaction import StateStoreTransaction
 from tests.mutation import Change, Edit, Mutant
 from tests.simulation.runner.found import REGRESSIONS, read
@@ -49,7 +49,7 @@ MUTANTS = [
     ),
     _put_back(
         "an-undone-migration-that-was-not-synced",
-        Edit(directory, "_undo_migration", "sync_directory(path)", "    sync_directory(path)"),
+        Edit(conversion, "_undo_renaming", "sync_directory(path)", "    sync_directory(path)"),
     ),
     _put_back(
         "deleted-by-a-leader-that-was-replaced-while-alone",
@@ -57,7 +57,7 @@ MUTANTS = [
     ),
     _put_back("failed-commit-on-a-full-disk-is-durable", (StateStoreTransaction, "_has_panicked", lambda self: False)),
     _put_back(
-        "lock-file-outlives-the-format", Edit(directory, "_is_unused", "JOURNAL_FILE, LOCK_FILE", "JOURNAL_FILE,")
+        "lock-file-outlives-the-format", Edit(directory, "is_unused", "JOURNAL_FILE, LOCK_FILE", "JOURNAL_FILE,")
     ),
     _put_back("queue-waits-after-a-dropped-letter", _WAITING_CALLS_ARE_NO_WORK),
     _put_back("queue-waits-after-too-many-letters", _WAITING_CALLS_ARE_NO_WORK),

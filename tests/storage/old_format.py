@@ -7,10 +7,11 @@ import shutil
 import struct
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import lmdb
 
-from penstock.storage import Store
+from penstock.storage import Store, StoreOptions, conversion
 from penstock.storage.layout import pack_batch, seal
 from penstock.storage.meta_pages import NEW_FILE
 from penstock.storage.snapshots import LogSnapshot
@@ -56,6 +57,12 @@ def turn_old(store: Store, version: int = 5, free_bytes: int = 100_000) -> Path:
         file.truncate(length + 100_000)
     (path / "penstock.lock").touch()
     return path
+
+
+def convert_only_the_state(path: Path) -> None:
+    """Leave an old store as after the first step of its conversion, with all batches in the old file."""
+    with mock.patch.object(conversion._BatchConversion, "run"):
+        conversion.convert(path, StoreOptions())
 
 
 def _rows(store: Store, version: int) -> Iterator[Row]:

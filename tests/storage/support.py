@@ -10,7 +10,7 @@ import pytest
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.kafka_batch import header_of_kafka
 from penstock.protocol.payload import to_kafka
-from penstock.storage import LogBatch, PartitionKey, Store, block_index, blocks, checkpoints, store_state
+from penstock.storage import LogBatch, PartitionKey, Store, block_index, blocks, checkpoints, conversion, store_state
 from penstock.storage import commit as commit_module
 from penstock.storage.commit import Committer
 from penstock.storage.env import StoreOptions
@@ -131,7 +131,7 @@ def use_small_limits(patch: pytest.MonkeyPatch) -> None:
     """Let few and small batches meet all that many and large ones do: several blocks, segments, sweeps."""
     patch.setattr(blocks, "BLOCK_BYTES", 2_000)
     patch.setattr(blocks, "BLOCK_BATCHES", 5)
-    for module in (block_index, checkpoints):
+    for module in (block_index, checkpoints, conversion):
         patch.setattr(module, "SEGMENT_FROM_BYTES", 600)
     patch.setattr(checkpoints, "MOVE_BYTES", 6_000)
     patch.setattr(store_state, "LARGE_BYTES", 5_000)

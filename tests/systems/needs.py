@@ -49,11 +49,10 @@ LINUX = {
         "storage/test_disk_space_state.py::test_a_group_that_is_too_large_for_the_room_goes_in_parts",
     ),
     "it makes holes in a file": (
-        "storage/test_migration.py::test_free_pages_go_back_also_if_their_list_is_a_tree_with_branches",
-        "storage/test_migration.py::test_no_hole_hits_a_batch_that_a_start_would_need",
-        "storage/test_migration.py::test_a_reader_whose_batches_become_holes_finds_them_in_their_new_place",
-        "storage/test_migration.py::test_a_hole_in_a_batch_that_is_needed_is_damage",
-        "storage/test_migration.py::test_without_holes_the_file_goes_as_soon_as_the_rest_of_its_batches_fits",
+        "storage/test_conversion.py::test_free_pages_go_back_also_if_their_list_is_a_tree_with_branches",
+        "storage/test_conversion.py::test_the_disk_needs_room_for_only_one_portion",
+        "storage/test_conversion.py::test_a_damaged_list_of_free_pages_costs_no_batch",
+        "storage/test_conversion.py::test_a_damaged_pointer_makes_no_hole_of_a_leaf_that_is_needed",
     ),
 }
 

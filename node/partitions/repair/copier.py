@@ -22,7 +22,7 @@ from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.connecting import plain_reason
 from penstock.storage import DamagedBlockError, Log, Repair, StorageError
-from penstock.storage.blocks import LEGACY
+from penstock.storage.blocks import UNREADABLE
 from penstock.storage.compaction import part_of
 from penstock.storage.repair import RANGE_BYTES, LogRange, is_of_epochs, read_range
 from penstock.storage.segment_files import DENIED
@@ -32,8 +32,7 @@ NO_COPY = "has no intact copy"
 TOO_OLD = "has values that were deleted here, and is too outdated to be compacted"
 """A replica that waits for a seed never gets the tombstones that it has missed."""
 PORTION_BYTES = 4 * RANGE_BYTES
-"""In the legacy file (store formats 3 to 5), a damaged range can have any size. So it is written in portions of about
-this size."""
+"""An UNREADABLE block can have any size. So it is written in portions of about this size."""
 OUTDATED = "needs an upgrade"
 """Why a node is silent whose version has no repairs."""
 SLOW_LINK_TIMEOUT_S = 300.0
@@ -150,7 +149,7 @@ class RangeCopier:
 
     async def _copy(self, draft: _Draft, damage: DamagedBlockError, nodes: Sequence[int]) -> int:
         offset = damage.start
-        while offset < damage.end and not (damage.segment == LEGACY and draft.size >= PORTION_BYTES):
+        while offset < damage.end and not (damage.segment == UNREADABLE and draft.size >= PORTION_BYTES):
             offset = await self._add(draft, offset, damage.end, nodes)
         await self._write(draft)
         return offset

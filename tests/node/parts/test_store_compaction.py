@@ -18,7 +18,8 @@ from penstock.node.cluster.downtime_checks import objections, single_replica_par
 from penstock.node.cluster.node_admin import check_downtime
 from penstock.node.parts import store_compaction
 from penstock.node.parts.platform import HostPlatform, store_options
-from penstock.node.parts.store_compaction import CompactionProbeResponder, StoreCompactionHandler, compact_now
+from penstock.node.parts.probe_responder import ProbeResponder
+from penstock.node.parts.store_compaction import StoreCompactionHandler, compact_now
 from penstock.node.settings.config import load
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
@@ -334,7 +335,7 @@ async def test_the_log_says_that_it_begins_goes_on_and_ends(
     caplog.set_level(logging.INFO)
     config, platform = load(node.config), HostPlatform()
     monkeypatch.setattr(platform, "catch_signals", lambda _: None)
-    compacting = asyncio.create_task(compact_now(config, platform, CompactionProbeResponder(config)))
+    compacting = asyncio.create_task(compact_now(config, platform, ProbeResponder(config)))
     async with asyncio.timeout(WAIT_S):
         while not re.search(r"the copy has [1-9]\d* bytes", caplog.text):  # noqa: ASYNC110  nothing tells when
             await asyncio.sleep(0.01)

@@ -1,9 +1,10 @@
 """Deliberate bugs in the store, for each of its rules (simulation.md). The worlds of the store must show each."""
 
-from penstock.storage import copying, directory, env, store
+from penstock.storage import conversion, copying, directory, env, store
 from penstock.storage.block_index import BlockIndexWriter
-from penstock.storage.checkpoints import Checkpointer, LegacyMigrationScheduler
+from penstock.storage.checkpoints import Checkpointer
 from penstock.storage.commit import Committer
+from penstock.storage.conversion import _BatchConversion
 from penstock.storage.env import StoreEnvironment
 from penstock.storage.journal import WriteAheadJournal
 from penstock.storage.journal_file import StoreJournalFile
@@ -227,29 +228,24 @@ MUTANTS = [
         "races",
     ),
     _mutant(
-        6,
+        "migration",
+        "holes before the commit",
+        "the old file gives up batches before the state store names their new place",
+        Edit(_BatchConversion, "_commit", "index.flush()", "index.flush(); self._release(moved); moved.clear()"),
+        "migration",
+    ),
+    _mutant(
+        "migration",
         "holes in named batches",
-        "the legacy file loses batches that the state store still names",
-        Edit(
-            LegacyMigrationScheduler,
-            "_step",
-            "blocks_in(rows, data, LEGACY)",
-            "list(blocks_in(rows, data, LEGACY))[1:]",
-        ),
+        "the old file loses batches that the state store still names",
+        Edit(_BatchConversion, "_make_room", "self._space.release_unnamed()", "OldStoreSpace(pages).release_unnamed()"),
         "migration",
     ),
     _mutant(
-        6,
-        "legacy file unlinked while named",
-        "the legacy file is removed while one log has batches in it",
-        Edit(Checkpointer, "remove_files", "not table.legacy", "len(table.legacy) < 2"),
         "migration",
-    ),
-    _mutant(
-        6,
-        "hole is damage",
-        "a reader whose batch became a hole meanwhile does not begin again",
-        Edit(LiveLogSnapshotSource, "_is_named", "isinstance(error, UnreadableBatchError)", "False"),
+        "old file removed too soon",
+        "the old file is removed before the last portion is committed",
+        Edit(_BatchConversion, "_run", "self._commit()", "self._file.unlink(); self._commit(); self._file.touch()"),
         "migration",
     ),
     _mutant(
@@ -325,62 +321,55 @@ MUTANTS = [
         "format",
         "new files unsynced",
         "the state store gets its name before those of journal and segments are synced",
-        Edit(directory, "_prepare", "sync_directory(path)", "pass"),
+        Edit(directory, "prepare_files", "sync_directory(path)", "pass"),
         "migration",
     ),
     _mutant(
         "format",
         "unsynced name used",
         "a start builds on a state store whose name a process did not live to sync",
-        Edit(directory, "_undo_migration", "sync_directory(path)", "pass"),
+        Edit(env, "lock_directory", "sync_directory(path)", "pass"),
     ),
     _mutant(
         "migration",
         "old store unsynced",
         "the old store becomes the legacy file before it is synced",
-        Edit(env, "migrate", "_finish_writing(old)", "pass"),
+        Edit(conversion, "_convert_state", "_finish_writing(old)", "pass"),
         "migration",
     ),
     _mutant(
         "migration",
         "holes before the sync",
         "on a full disk, the old store gives up its free pages before its last commit is synced",
-        Edit(directory, "_prepare_migration", "_finish_writing(old)", "pass"),
+        Edit(conversion, "_prepare_state", "_finish_writing(old)", "pass"),
         "migration",
     ),
     _mutant(
         "migration",
         "new numbers unsynced",
         "the new state store gets its name before its renumbered meta pages are synced",
-        Edit(env, "migrate", "_system.sync_file(file.fileno())", "pass"),
+        Edit(conversion, "_convert_state", "_system.sync_file(new.fileno())", "pass"),
         "migration",
     ),
     _mutant(
         "migration",
         "renames unordered",
         "the new state store may take the name before the old store has another",
-        Edit(env, "migrate", "LEGACY_FILE)\n        sync_directory(path)", "LEGACY_FILE)"),
+        Edit(conversion, "_convert_state", "LEGACY_FILE)\n    sync_directory(path)", "LEGACY_FILE)"),
         "renames",
-    ),
-    _mutant(
-        "migration",
-        "new name unsynced",
-        "the new state store is used before its name is synced",
-        Edit(env, "migrate", "rename(path / DATA_FILE)\n        sync_directory(path)", "rename(path / DATA_FILE)"),
-        "migration",
     ),
     _mutant(
         "migration",
         "not undone",
         "a start after half a migration does not give the old store its name back",
-        Edit(env, "lock_directory", "_undo_migration(path)", "pass"),
+        Edit(store, "convert", "_undo_renaming(path)", "pass"),
         "migration",
     ),
     _mutant(
         "migration",
         "undoing unsynced",
         "a migration begins again before the old store has its name back durably",
-        Edit(directory, "_undo_migration", "sync_directory(path)", "pass"),
+        Edit(conversion, "_undo_renaming", "sync_directory(path)", "pass"),
         "renames",
     ),
     _mutant(

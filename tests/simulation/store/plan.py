@@ -7,7 +7,17 @@ from dataclasses import asdict, dataclass
 from typing import Any
 from unittest import mock
 
-from penstock.storage import block_index, blocks, checkpoints, commit, env, journal, legacy, store_state
+from penstock.storage import (
+    block_index,
+    blocks,
+    checkpoints,
+    commit,
+    conversion,
+    env,
+    journal,
+    old_store_space,
+    store_state,
+)
 from tests.simulation.store import drawing
 
 KINDS = {
@@ -86,13 +96,14 @@ def in_small(rng: random.Random) -> Iterator[None]:
     limits = (
         (blocks, "BLOCK_BYTES", rng.choice((300, 2_000, 20_000))),
         (blocks, "BLOCK_BATCHES", rng.choice((2, 5, 50))),
-        *((module, "SEGMENT_FROM_BYTES", from_bytes) for module in (block_index, checkpoints)),
+        *((module, "SEGMENT_FROM_BYTES", from_bytes) for module in (block_index, checkpoints, conversion)),
         (checkpoints, "MOVE_BYTES", from_bytes * rng.choice((15, 60, 1_000))),
         (store_state, "LARGE_BYTES", rng.choice((2_000, 5_000, 1 << 20))),
         (checkpoints, "MAX_BATCHES", rng.choice((8, 1_000))),
         (checkpoints, "CHECKPOINT_LOGS", rng.choice((1, 2, 128))),
         (checkpoints, "SEGMENT_BYTES", rng.choice(((1, 1), (40_000, 200_000), (1 << 20, 1 << 20)))),
-        (legacy, "STEP_RUNS", rng.choice((8, 1_024))),
+        (old_store_space, "STEP_RUNS", rng.choice((8, 1_024))),
+        (conversion, "PORTION_BYTES", from_bytes * 15),
         (commit, "SWEEP_ROWS", rng.choice((2, 3, 512))),
         (env, "SMALLEST_JOURNAL_BYTES", 2 * journal.ALIGN),
         (journal, "GROWTH_BYTES", rng.choice(((journal.ALIGN, 2 * journal.ALIGN), journal.GROWTH_BYTES))),

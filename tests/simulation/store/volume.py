@@ -35,7 +35,7 @@ from unittest import mock
 import lmdb
 
 from penstock import _system
-from penstock.storage import directory, legacy, meta_pages
+from penstock.storage import conversion, meta_pages
 from penstock.storage.directory import DATA_FILE, SEGMENTS, UNFINISHED
 from penstock.storage.meta_pages import read_meta_page, renumber
 from tests.simulation.store.names import Names
@@ -61,7 +61,7 @@ _LINUX = {
 }
 """What `os` gets on other systems while a volume is mounted."""
 _os = {name: getattr(os, name, _LINUX.get(name)) for name in _HOOKED}
-_open_lmdb, _punch = lmdb.open, legacy.punch
+_open_lmdb, _punch = lmdb.open, _system.punch_hole
 
 
 class Ended(BaseException):
@@ -119,7 +119,8 @@ class Volume:
                 Volume._hooks.enter_context(mock.patch.object(os, name, _LINUX[name], create=True))
             Volume._hooks.enter_context(mock.patch.object(_system, "flush_drive", _no_flush))
             hooked = [(os, name, f"_{name}") for name in _HOOKED]
-            hooked += [(lmdb, "open", "_open_lmdb"), (legacy, "punch", "_punch"), (directory, "renumber", "_renumber")]
+            hooked += [(lmdb, "open", "_open_lmdb"), (_system, "punch_hole", "_punch")]
+            hooked += [(conversion, "renumber", "_renumber")]
             for module, name, method in hooked:
                 Volume._hooks.enter_context(mock.patch.object(module, name, _hook(getattr(module, name), method)))
         Volume.mounted.append(self)

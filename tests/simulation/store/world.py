@@ -50,12 +50,11 @@ from penstock.storage import (
     write_group,
 )
 from penstock.storage.block_index import AT_LATEST_MS, SOON_MS
+from penstock.storage.conversion import LEGACY_FILE
 from penstock.storage.directory import DATA_FILE, SEGMENTS
 from penstock.storage.disk_space import DiskSpaceState
 from penstock.storage.env import DURABILITIES, StoreEnvironment
 from penstock.storage.journal import ALIGN
-from penstock.storage.legacy import LEGACY_FILE
-from penstock.storage.lmdb_pages import LmdbPageReader
 from tests.simulation.store import damage
 from tests.simulation.store.damage import Damage
 from tests.simulation.store.drawing import KEYS, Built, Drawing
@@ -72,7 +71,10 @@ from tests.violation import Violation
 MAX_SWEEPS = 1_000
 """A store that has more to do than this never comes to rest."""
 MAX_PRODUCERS = 100
-MIGRATION_STEPS = ((None, 16), (None, 16), ("rename", 2), ("rename", 2), ("create", 1), ("sync folder", 4))
+MIGRATION_STEPS = (
+    *((None, 16), (None, 60), ("rename", 2), ("rename", 2), ("create", 1), ("sync folder", 4)),
+    *(("commit segment", 4), ("commit state", 4), ("commit state", 4), ("punch", 12), ("unlink", 2)),
+)
 COPY_STEPS = ((None, 20), ("copy", 1), ("rename", 1), ("sync folder", 3), ("sync folder", 3))
 """Sorts of steps, and about how many of each a migration has, and a copy."""
 _TAG = re.compile(rb"<at (\d+)>")
@@ -227,7 +229,7 @@ class World:
         volume, rng = self.volume, self.rng
         if self._is_migrating and rng.random() < 0.75:
             step, count = rng.choice(MIGRATION_STEPS)
-            volume.arm(rng.choice((*ENDS, *ENDS, "fail")), step, rng.randrange(count))
+            volume.arm(rng.choice((*ENDS, *ENDS, "fail", "fill")), step, rng.randrange(count))
         elif rng.random() < 0.25:
             volume.arm(rng.choice((*ENDS, "power", "fail")), None, rng.randrange(6))
 
@@ -509,7 +511,7 @@ class World:
         store, volume, expected = self.store, self.volume, self._expected
         self._trace("   ", *map(_described, writes))
         was_full = store.room.state is DiskSpaceState.FULL
-        must_refuse = was_full and volume.is_full and not store.environment.legacy_spare_bytes  # that is room
+        must_refuse = was_full and volume.is_full
         try:
             outcomes = self._committer.commit(writes)
         except (Ended, CommitFailedError):
@@ -644,16 +646,9 @@ def _surroundings(seed: int) -> Iterator[World]:
         world = World(seed, Path(folder) / "store")
         with (
             patch(checkpoints, "wait", world.jobs.wait),
-            patch(LmdbPageReader, "value", _pausing_in_legacy(world.jobs, LmdbPageReader.value)),
             patch(StoreEnvironment, "now_ms", world.now_ms),
         ):
             yield world
-
-
-def _pausing_in_legacy(jobs: Jobs, value: Callable[..., bytes]) -> Callable[..., bytes]:
-    """The reader of a segment holds its lock there, so it must not pause."""
-    paused = jobs.pausing(value)
-    return lambda pages, *more: (value if pages.path.parent.name == SEGMENTS else paused)(pages, *more)
 
 
 def run(seed: int, plan: tuple[Action, ...] | None = None, *, record: bool = False) -> Result:

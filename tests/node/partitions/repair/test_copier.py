@@ -42,9 +42,9 @@ from penstock.storage import (
     repair,
 )
 from penstock.storage.blocks import INLINE
+from penstock.storage.conversion import LEGACY_FILE
 from penstock.storage.directory import DATA_FILE
 from penstock.storage.layout import damaged
-from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.repair import ranges_in, read_range
 from penstock.storage.segment_files import DENIED
@@ -53,7 +53,7 @@ from tests.node.partitions.repair.replicas import History, Replica, table
 from tests.node.partitions.replication.test_rules import EPOCH, LAG_MS, A, B, C, bounds, over, session, view_of
 from tests.node.partitions.replication.test_rules import at as position_at
 from tests.storage.integrity import check_integrity
-from tests.storage.old_format import turn_old
+from tests.storage.old_format import convert_only_the_state, turn_old
 from tests.storage.support import append, batch, commit, done, error_of, new_log, settle, use_small_limits
 
 pytestmark = pytest.mark.long
@@ -329,13 +329,12 @@ async def test_the_log_start_moves_into_a_damaged_block_also_when_the_journal_is
 
 
 @pytest.mark.parametrize("how", ["bit", "leaf", "missing", "no LMDB file"])
-async def test_a_store_that_is_being_migrated_is_repaired_and_goes_on(
+async def test_what_a_conversion_could_not_read_is_repaired(
     make: Make, history: History, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(copier, "PORTION_BYTES", 5_000)
     own, other = make(history.batches), make(history.batches)
-    turn_old(own.store)
-    own.reopen()
+    convert_only_the_state(turn_old(own.store))
     file = own.path / LEGACY_FILE
     pages, content = LmdbPageReader(file), bytearray(file.read_bytes())
     places = [found.start() for found in re.finditer(re.escape(history.batches[40].payload), content)]
@@ -350,7 +349,6 @@ async def test_a_store_that_is_being_migrated_is_repaired_and_goes_on(
         file.unlink()
     own.reopen()
     settle(own.store)
-    assert own.store.segments.legacy
     assert own.store.environment.early_damage
     if how == "bit":
         assert [(each.start, each.end - 1) for each in own.damages()] == [history.batches[40][:2]]
@@ -358,6 +356,8 @@ async def test_a_store_that_is_being_migrated_is_repaired_and_goes_on(
         assert await own.repair([other]) == []
     settle(own.store)
     assert not file.exists()
+    own.reopen()
+    assert not own.store.environment.early_damage
     assert_whole(own, history)
 
 

@@ -22,7 +22,6 @@ from penstock.storage import MoveStart, check
 from penstock.storage.check import portions
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange, HealthProblem
 from tests.node.partitions.repair.replicas import History, Replica
-from tests.storage.old_format import turn_old
 from tests.storage.support import NODE, done, settle, use_small_limits
 from tests.waiting import until
 
@@ -44,11 +43,7 @@ def read(replica: Replica, position: str = "") -> list[check.Portion]:
     return list(portions(replica.store, replica.store.logs(), position))
 
 
-@pytest.mark.parametrize("is_legacy", [False, True])
-def test_each_batch_is_read_once_wherever_the_check_goes_on(replica: Replica, is_legacy: bool) -> None:
-    if is_legacy:
-        turn_old(replica.store)
-        replica.reopen()
+def test_each_batch_is_read_once_wherever_the_check_goes_on(replica: Replica) -> None:
     whole = read(replica)
     assert sum(size for _, size, _ in whole) == replica.log.state.size_bytes
     assert len(whole) > 12

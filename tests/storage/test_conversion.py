@@ -1,16 +1,20 @@
-"""A store of format 3 to 5 is migrated whole, and its file gives back what is not needed and nothing else.
+"""A store of format 3 to 5 is converted whole, and its file gives back what is not needed and nothing else.
 
-test_migration_model.py has all kinds of writes on such a store, and tests/released what released versions wrote.
+test_conversion_model.py has all kinds of writes on such a store, and tests/released what released versions wrote.
 """
 
 import contextlib
 import errno
+import hashlib
+import logging
 import os
+import re
 import shutil
 import struct
+import tarfile
 from array import array
-from collections.abc import Callable, Iterator
-from itertools import count
+from collections.abc import Callable
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
@@ -20,28 +24,27 @@ import pytest
 from penstock import _system
 from penstock.storage import (
     CheckpointHighWatermark,
-    Committer,
     DamagedBlockError,
     DamagedStoreError,
     DropLog,
     Log,
     LogBatch,
-    MoveStart,
     PartitionKey,
     StorageError,
     Store,
-    Truncate,
-    checkpoints,
-    directory,
-    legacy,
+    StoreFullError,
+    conversion,
 )
-from penstock.storage.checkpoints import LegacyMigrationScheduler
+from penstock.storage.conversion import DAMAGED_FILE, LEGACY_FILE
+from penstock.storage.env import StoreEnvironment
 from penstock.storage.errors import ForeignStoreError
-from penstock.storage.layout import offset_key
-from penstock.storage.legacy import BATCHES, LEGACY_FILE
+from penstock.storage.layout import damaged, offset_key
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.meta_pages import DamagedMetaPagesError, check_commit_number, note_commit, read_meta_page
-from tests.storage.old_format import turn_old
+from penstock.storage.old_store import BATCHES
+from penstock.storage.repair import read_range
+from tests.storage.integrity import check_integrity
+from tests.storage.old_format import convert_only_the_state, turn_old
 from tests.storage.support import (
     SimulatedCrash,
     append,
@@ -52,7 +55,6 @@ from tests.storage.support import (
     new_store,
     options,
     settle,
-    use_small_limits,
 )
 from tests.storage.test_disk_space import small_disk  # noqa: F401  a fixture
 
@@ -61,6 +63,7 @@ SIZES = (700, 1_500, 9_000, 40, 21_000, 1_200)
 """Rows in leaves, and rows in overflow pages."""
 BATCHES_EACH = 60
 SMALL = {"ballast_bytes": 0, "journal_bytes": 64 * 1024}
+NO_ROOM = r"needs about \d+ bytes of free space.*, and its file system has \d+. Nothing is lost"
 
 Content = dict[PartitionKey, list[LogBatch]]
 
@@ -96,13 +99,9 @@ def written(original: tuple[Path, Content]) -> Content:
     return dict(original[1])
 
 
-@pytest.fixture
-def stay(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """No batch is moved until this is undone."""
-    monkeypatch.setattr(checkpoints, "MOVE_BYTES", 100_000)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(LegacyMigrationScheduler, "_fits", lambda *_: False)
-        yield patch
+@pytest.fixture(autouse=True)
+def small_portions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(conversion, "PORTION_BYTES", 250_000)
 
 
 @pytest.fixture
@@ -110,7 +109,7 @@ def no_holes(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: int) -> None:
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
 
-    monkeypatch.setattr(legacy, "punch", refuse)
+    monkeypatch.setattr(_system, "punch_hole", refuse)
 
 
 def opened(path: Path, **changes: Any) -> contextlib.closing[Store]:
@@ -131,7 +130,7 @@ def files(path: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in path.iterdir()}
 
 
-# ---- the migration
+# ---- crashes and full disks
 
 
 def crash_before_call(patch: pytest.MonkeyPatch, number: int) -> None:
@@ -149,15 +148,18 @@ def crash_before_call(patch: pytest.MonkeyPatch, number: int) -> None:
     for owner, names in (
         (Path, ("rename", "unlink", "mkdir", "touch")),
         (os, ("truncate",)),
-        (_system, ("sync_file",)),
+        (_system, ("sync_file", "punch_hole", "flush_drive")),
     ):
         for name in names:
             patch.setattr(owner, name, guarded(getattr(owner, name)))
 
 
-def test_a_crash_at_any_step_loses_nothing(old: Path, written: Content, tmp_path: Path) -> None:
+def test_a_crash_at_any_step_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The worlds of the store (tests/simulation/store) also lose power."""
+    monkeypatch.setattr(conversion, "PORTION_BYTES", 60_000)
+    written = write_old(old := tmp_path / "old", 6)
     names = set()
-    for number in count():
+    for number in chain(range(16), count(16, 3)):  # most of the later ones make holes
         path = Path(shutil.copytree(old, tmp_path / str(number)))
         with pytest.MonkeyPatch.context() as patch, contextlib.suppress(SimulatedCrash):
             crash_before_call(patch, number)
@@ -165,11 +167,14 @@ def test_a_crash_at_any_step_loses_nothing(old: Path, written: Content, tmp_path
                 break
         names.add(frozenset(file.name for file in path.iterdir()) & {"data.mdb", "format.tmp", LEGACY_FILE})
         with opened(path) as store:
-            assert content(store) == written, number
-    assert len(names) == 4, "before, with a new state store, between the two renames, and after"
+            assert (content(store), list(store.environment.early_damage)) == (written, []), number
+            assert set(store.environment.segments.lengths()) == set(store.segments.files())
+        assert not list(path.glob("legacy*"))
+        shutil.rmtree(path)
+    assert len(names) >= 4, "before, with a new state store, between the two renames, and after"
 
 
-def test_the_store_of_another_node_is_not_migrated(old: Path) -> None:
+def test_the_store_of_another_node_is_not_converted(old: Path) -> None:
     before = files(old)
     with pytest.raises(ForeignStoreError):
         Store.open(old, node_id=2)
@@ -180,16 +185,17 @@ def test_to_a_former_version_the_state_store_is_newer_and_the_legacy_file_is_out
     """It makes this check before it reads the format."""
     with (old / "penstock.lock").open("r+b") as lock:
         note_commit(lock.fileno(), read_meta_page(old / "data.mdb").commit)
-        with opened(old) as store:
-            check_commit_number(old, lock.fileno(), read_meta_page(old / "data.mdb").commit)
-            new_log(store, 4)
+        convert_only_the_state(old)
+        check_commit_number(old, lock.fileno(), read_meta_page(old / "data.mdb").commit)
+        with contextlib.closing(StoreEnvironment(old, options(**SMALL))) as environment:
+            environment.after_commit()
         with pytest.raises(DamagedMetaPagesError):
             check_commit_number(old, lock.fileno(), read_meta_page(old / LEGACY_FILE).commit)
 
 
-def test_a_migrated_store_that_lacks_its_state_store_is_refused(old: Path) -> None:
-    with opened(old):
-        (old / "data.mdb").unlink()
+def test_a_converted_store_that_lacks_its_state_store_is_refused(old: Path) -> None:
+    convert_only_the_state(old)
+    (old / "data.mdb").unlink()
     with pytest.raises(DamagedStoreError, match=r"data\.mdb is missing"):
         Store.open(old)
 
@@ -202,24 +208,19 @@ def fill_up(disk: Path) -> Path:
 
 
 @pytest.mark.usefixtures("no_holes")
-def test_a_disk_without_any_room_refuses_the_migration_and_keeps_the_store(small_disk: Path) -> None:  # noqa: F811
+def test_a_disk_without_any_room_refuses_the_conversion_and_keeps_the_store(small_disk: Path) -> None:  # noqa: F811
     path = small_disk / "store"
     written = write_old(path, 2, free_bytes=0)
     os.truncate(path / "data.mdb", LmdbPageReader(path / "data.mdb").length)
     filler = fill_up(small_disk)
-    with pytest.raises(StorageError, match="could not be created") as refusal:
+    with pytest.raises(StoreFullError, match=NO_ROOM):
         Store.open(path, options(**SMALL))
-    assert not isinstance(refusal.value, DamagedStoreError)
     filler.unlink()
     with opened(path) as store:
         assert content(store) == written
 
 
-def test_a_full_disk_is_migrated_in_the_room_of_the_free_pages(
-    small_disk: Path,  # noqa: F811
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(checkpoints, "MOVE_BYTES", 200_000)
+def test_a_full_disk_is_converted_in_the_room_of_the_free_pages(small_disk: Path) -> None:  # noqa: F811
     path = small_disk / "store"
     written = write_old(path, BATCHES_EACH, free_bytes=4 * MIB)
     os.truncate(path / "data.mdb", LmdbPageReader(path / "data.mdb").length)
@@ -230,12 +231,41 @@ def test_a_full_disk_is_migrated_in_the_room_of_the_free_pages(
     assert not (path / LEGACY_FILE).exists()
 
 
-def test_a_migration_keeps_ballast_for_deleting(small_disk: Path) -> None:  # noqa: F811
+def test_a_disk_that_fills_up_meanwhile_ends_the_conversion_until_there_is_room(
+    small_disk: Path,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    path = small_disk / "store"
+    written = write_old(path, BATCHES_EACH)
+    with monkeypatch.context() as patch:
+        patch.setattr(conversion._BatchConversion, "_report", lambda _: fill_up(small_disk))
+        with pytest.raises(StoreFullError, match=NO_ROOM):
+            Store.open(path, options(**SMALL))
+    assert list((path / "segments").iterdir())
+    (small_disk / "somebody").unlink()
+    with opened(path) as store:
+        assert content(store) == written
+
+
+@pytest.mark.usefixtures("no_holes")
+def test_without_holes_all_batches_must_fit_beside_the_old_file(
+    old: Path, written: Content, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(conversion, "free_bytes", lambda _: 3 * MIB)
+        with pytest.raises(StoreFullError, match=f"bit by bit.*{NO_ROOM}"):
+            Store.open(old)
+    assert not list((old / "segments").iterdir())
+    with opened(old) as store:
+        assert content(store) == written
+
+
+def test_a_conversion_keeps_ballast_for_deleting(small_disk: Path) -> None:  # noqa: F811
     """The old ballast is smaller than the new one, and others take whatever is free."""
     path = small_disk / "store"
     write_old(path, 20, free_bytes=0)
     with (path / "data.mdb").open("r+b") as file:
-        _system.allocate(file.fileno(), LmdbPageReader(path / "data.mdb").length, 2 * MIB)
+        _system.allocate(file.fileno(), LmdbPageReader(path / "data.mdb").length, 3 * MIB)
     fill_up(small_disk)
     with contextlib.closing(Store.open(path, options())) as store:
         assert not store.environment.has_ballast
@@ -246,10 +276,66 @@ def test_a_migration_keeps_ballast_for_deleting(small_disk: Path) -> None:  # no
     assert not (path / LEGACY_FILE).exists()
 
 
+def test_the_log_says_how_far_it_is(
+    old: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(conversion, "REPORT_S", 0)
+    with caplog.at_level(logging.INFO), opened(old):
+        shares = [int(share) for share in re.findall(r"bytes are done \((\d+) %\)", caplog.text)]
+    assert (shares == sorted(shares), 0 < shares[0] < 30, shares[-1]) == (True, True, 100)
+
+
+def test_a_store_that_an_earlier_version_left_half_moved_opens_whole(tmp_path: Path) -> None:
+    """Version 0.21 had moved a part of log 1 and punched holes. It cut and extended log 3, dropped log 4, and trimmed
+    the others. Log 5 was not swept yet, and the last changes of log 1 are only in the journal."""
+    with tarfile.open(Path(__file__).with_name("half_converted.tar.xz")) as archive:
+        archive.extractall(tmp_path, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+    with opened(tmp_path / "store") as store:
+        found = {
+            name: (
+                each[0].base_offset,
+                len(each),
+                hashlib.sha256(b"".join(one.payload for one in each)).hexdigest()[:16],
+            )
+            for name, each in content(store).items()
+        }
+        assert not store.environment.early_damage
+        settle(store)
+        check_integrity(store)
+    assert found == {
+        key(1): (29, 35, "e4f09c2d0cb12e96"),
+        key(2): (32, 28, "9989dd4ba39b73fc"),
+        key(3): (0, 64, "352281dcc18c4c36"),
+        key(5): (25, 35, "ea55c377dea734c8"),
+    }
+    assert not list(tmp_path.glob("store/legacy*"))
+
+
 # ---- holes
 
 
-@pytest.mark.usefixtures("stay")
+def sizes_after_each_portion(path: Path, written: Content) -> list[tuple[int, int]]:
+    """Convert a store. Return what the old file and the segments took on the disk, after each commit."""
+    sizes = []
+
+    def measure(_: object) -> None:
+        sizes.append((disk_bytes(path / LEGACY_FILE), sum(map(disk_bytes, (path / "segments").iterdir()))))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(conversion._BatchConversion, "_report", measure)
+        with opened(path) as store:
+            assert content(store) == written
+    return sizes
+
+
+def test_the_disk_needs_room_for_only_one_portion(old: Path, written: Content) -> None:
+    before = disk_bytes(old / "data.mdb")
+    sizes = sizes_after_each_portion(old, written)
+    assert len(sizes) > 3
+    assert max(map(sum, sizes)) < before
+    assert sizes[-1][0] < before / 10
+
+
 def test_free_pages_go_back_also_if_their_list_is_a_tree_with_branches(old: Path, written: Content) -> None:
     """Its keys are numbers in the machine's byte order."""
     with lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment:
@@ -263,107 +349,8 @@ def test_free_pages_go_back_also_if_their_list_is_a_tree_with_branches(old: Path
                 txn.delete(b"x")
                 txn.delete(b"y")
     pages = LmdbPageReader(old / "data.mdb")
-    with opened(old) as store:
-        settle(store)
-        assert content(store) == written
-    assert disk_bytes(old / LEGACY_FILE) < 1.2 * pages.trees[BATCHES].pages * pages.page_bytes < pages.length / 4
-
-
-def test_no_hole_hits_a_batch_that_a_start_would_need(
-    old: Path, written: Content, stay: pytest.MonkeyPatch, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    punch, sizes = legacy.punch, []
-
-    def checked(descriptor: int, position: int, size: int) -> None:
-        punch(descriptor, position, size)
-        assert content(store) == written
-        sizes.append(os.fstat(descriptor).st_blocks)
-
-    steps: list[Callable[[], object]] = [
-        lambda: done(store, MoveStart(log_of(store, 1), 0, 17)),
-        lambda: done(store, Truncate(log_of(store, 3), 0, 41)),
-        lambda: done(store, DropLog(key(2))),
-        stay.undo,
-    ]
-    written[key(1)] = written[key(1)][17:]
-    for number, step in enumerate(steps):
-        with opened(old) as store, monkeypatch.context() as patch:
-            before = disk_bytes(old / LEGACY_FILE)
-            step()
-            if number == 1:
-                written[key(3)] = written[key(3)][:41]
-            elif number == 2:
-                del written[key(2)]
-            patch.setattr(legacy, "punch", checked)
-            settle(store)
-            assert content(store) == written
-            assert sizes[-1] * 512 < before - 80_000
-    assert not (old / LEGACY_FILE).exists()
-
-
-def test_a_reader_whose_batches_become_holes_finds_them_in_their_new_place(old: Path, stay: pytest.MonkeyPatch) -> None:
-    with opened(old) as store:
-        damage: list[DamagedStoreError] = []
-        store.on_damage(damage.append)
-        log, looks = log_of(store, 1), count()
-        stay.undo()
-
-        def look(_: int, summaries: Iterator[Any]) -> list[int]:
-            if not next(looks):
-                while len(store.segments.legacy) > 1:
-                    Committer(store).sweep()
-                store.checkpoints._legacy.release(store.checkpoints._submit, lambda: None)
-                assert (old / LEGACY_FILE).exists()
-            return [summary.base_offset for summary in summaries]
-
-        assert log.look_at_oldest(BATCHES_EACH, look) == list(range(BATCHES_EACH))
-        assert (next(looks), damage) == (2, [])
-
-
-@pytest.mark.usefixtures("stay")
-def test_a_hole_in_a_batch_that_is_needed_is_damage(old: Path) -> None:
-    with opened(old) as store:
-        pages = LmdbPageReader(old / LEGACY_FILE)
-        node = next(node for node in pages.nodes(pages.trees[BATCHES]) if isinstance(node.value, int))
-        with (old / LEGACY_FILE).open("r+b") as file:
-            legacy.punch(file.fileno(), pages.run_of(node)[0] * pages.page_bytes, pages.page_bytes)
-        with pytest.raises(DamagedStoreError):
-            content(store)
-
-
-@pytest.mark.usefixtures("stay")
-def test_another_file_that_has_got_the_name_gets_no_hole(old: Path) -> None:
-    with opened(old) as store:
-        other = b"\1" * (old / LEGACY_FILE).stat().st_size
-        (old / LEGACY_FILE).rename(old / "moved")
-        (old / LEGACY_FILE).write_bytes(other)
-        settle(store)
-    assert (old / LEGACY_FILE).read_bytes() == other
-
-
-@pytest.mark.usefixtures("no_holes")
-def test_without_holes_the_file_goes_as_soon_as_the_rest_of_its_batches_fits(
-    old: Path, written: Content, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    use_small_limits(monkeypatch)
-    with opened(old, limit_bytes=int(disk_bytes(old / "data.mdb") / 0.81)) as store:
-        settle(store)
-        assert store.room.share_used() > 0.75
-        assert (len(store.segments.legacy), store.segments.file_bytes) == (3, 0)
-        assert "cannot give space back bit by bit" in caplog.text
-        done(store, DropLog(key(1)), DropLog(key(2)), MoveStart(log_of(store, 3), 0, 30))
-        settle(store)
-        assert content(store) == {key(3): written[key(3)][30:]}
-    assert not (old / LEGACY_FILE).exists()
-
-
-@pytest.mark.usefixtures("no_holes")
-def test_a_few_batches_do_not_keep_a_file_that_fills_the_store(old: Path, written: Content) -> None:
-    with opened(old, limit_bytes=disk_bytes(old / "data.mdb") // 2) as store:
-        done(store, DropLog(key(1)), DropLog(key(2)))
-        settle(store)
-        assert content(store) == {key(3): written[key(3)]}
-    assert not (old / LEGACY_FILE).exists()
+    (first, _), *_ = sizes_after_each_portion(old, written)
+    assert first < 1.2 * pages.trees[BATCHES].pages * pages.page_bytes < pages.length / 4
 
 
 # ---- damage, and files that do not belong together
@@ -381,7 +368,7 @@ def pointers(file: Path, page: int) -> list[int]:
 
 
 @pytest.mark.parametrize("text", ["checksum", "not in order", "2 rows instead of 3"])
-def test_damaged_rows_of_logs_are_not_migrated(old: Path, text: str) -> None:
+def test_damaged_rows_of_logs_are_not_converted(old: Path, text: str) -> None:
     """Else a log would get a wrong state under a new checksum, or be missing."""
     file = old / "data.mdb"
     _, page = tree_page(file, b"partitions")
@@ -402,7 +389,7 @@ def test_damaged_rows_of_logs_are_not_migrated(old: Path, text: str) -> None:
 @pytest.mark.parametrize(
     ("space", "text"), [("producers", "lacks its key space"), ("aborted", "lacks its key space"), ("store", "identity")]
 )
-def test_an_old_store_that_lacks_a_part_is_not_migrated(old: Path, space: str, text: str) -> None:
+def test_an_old_store_that_lacks_a_part_is_not_converted(old: Path, space: str, text: str) -> None:
     with lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment:
         database = environment.open_db(space.encode())
         with environment.begin(write=True, db=database) as txn:
@@ -411,14 +398,14 @@ def test_an_old_store_that_lacks_a_part_is_not_migrated(old: Path, space: str, t
         Store.open(old)
 
 
-def test_an_old_file_that_was_cut_short_is_not_migrated(old: Path) -> None:
+def test_an_old_file_that_was_cut_short_is_not_converted(old: Path) -> None:
     os.truncate(old / "data.mdb", LmdbPageReader(old / "data.mdb").length - 1)
     with pytest.raises(DamagedStoreError, match="cut short"):
         Store.open(old)
 
 
-def test_an_old_file_that_is_put_back_is_not_migrated_again(old: Path, original: tuple[Path, Content]) -> None:
-    """Its second migration would give up all that was written since. A power loss may take the lock file's note."""
+def test_an_old_file_that_is_put_back_is_not_converted_again(old: Path, original: tuple[Path, Content]) -> None:
+    """Its second conversion would give up all that was written since. A power loss may take the lock file's note."""
     with opened(old) as store:
         append(store, log_of(store, 1), batch(BATCHES_EACH))
     for name in ("data.mdb", "penstock.lock"):
@@ -429,35 +416,84 @@ def test_an_old_file_that_is_put_back_is_not_migrated_again(old: Path, original:
 
 def test_the_legacy_file_of_another_store_is_refused(old: Path, tmp_path: Path) -> None:
     """It has intact batches under the same keys."""
-    with opened(old):
-        write_old(tmp_path / "other", BATCHES_EACH + 6)
+    convert_only_the_state(old)
+    write_old(tmp_path / "other", BATCHES_EACH + 6)
     shutil.copy(tmp_path / "other" / "data.mdb", old / LEGACY_FILE)
-    with pytest.raises(DamagedStoreError, match="not the file that was migrated"):
+    with pytest.raises(StorageError, match="not the file of this store"):
         Store.open(old)
 
 
 def test_a_state_store_that_is_larger_than_expected_is_made_again(
     old: Path, written: Content, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(directory, "_FIRST_MAP_BYTES", 4096)
-    monkeypatch.setattr(directory, "_STATE_GROWTH", 0)
+    monkeypatch.setattr(conversion, "FIRST_MAP_BYTES", 4096)
+    monkeypatch.setattr(conversion, "_STATE_GROWTH", 0)
     with opened(old) as store:
         assert content(store) == written
 
 
-@pytest.mark.usefixtures("stay")
-def test_a_batch_that_the_legacy_file_lacks_is_not_skipped(old: Path) -> None:
+def unreadable(store: Store, written: Content) -> dict[PartitionKey, list[int]]:
+    """Return the offsets that are damaged. All others must be as they were written."""
+    found: dict[PartitionKey, list[int]] = {}
+    for log in store.logs():
+        for offset, expected in enumerate(written[log.key]):
+            if (read := read_range(log, offset, offset + 1)).damage is None:
+                assert [each.batch for each in read.batches] == [expected]
+            else:
+                found.setdefault(log.key, []).append(offset)
+    return found
+
+
+def test_batches_that_cannot_be_read_stay_as_damage_and_cost_no_others(
+    old: Path, written: Content, caplog: pytest.LogCaptureFixture
+) -> None:
     with (
         lmdb.open(str(old), map_size=1 << 30, max_dbs=16, sync=False) as environment,
         environment.begin(write=True, db=environment.open_db(BATCHES)) as txn,
     ):
-        assert txn.delete(offset_key(2, 7))
-    with opened(old) as store, pytest.raises(DamagedBlockError) as raised:
-        content(store)
-    assert (raised.value.start, raised.value.end) == (7, 8)
+        for offset in (7, 8, 10, 11, 12):
+            assert txn.delete(offset_key(2, offset))
+        row = txn.get(offset_key(2, 59))
+        txn.put(offset_key(2, 59), row[:-1] + bytes([row[-1] ^ 1]))
+    for _ in range(2):
+        with opened(old) as store:
+            assert [each.key for each in store.environment.early_damage] == [key(1)]
+            assert unreadable(store, written) == {key(1): [7, 8, 10, 11, 12, 59]}
+    assert "6 offsets between 7 and 59 cannot be read" in caplog.text
+    assert [file.name for file in old.glob("legacy*")] == [DAMAGED_FILE]
 
 
-@pytest.mark.usefixtures("stay")
+def test_a_search_by_time_does_not_pass_over_unreadable_batches(old: Path) -> None:
+    convert_only_the_state(old)
+    (old / LEGACY_FILE).unlink()
+    with opened(old) as store:
+        assert log_of(store, 1).look(lambda snapshot: snapshot.batches.skip_before(1_000)) == 0
+        with pytest.raises(DamagedBlockError, match="could not be read when the store was converted"):
+            content(store)
+
+
+def test_what_the_disk_failed_to_read_is_converted_at_another_try(
+    old: Path, written: Content, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pages = LmdbPageReader(old / "data.mdb")
+    leaf, read_leaf = pages.branch(pages.trees[BATCHES].root).children[3], LmdbPageReader.leaf
+
+    def failing(reader: LmdbPageReader, number: int) -> object:
+        if (reader.path.name, number) == (LEGACY_FILE, leaf):
+            raise damaged(os.strerror(errno.EIO))
+        return read_leaf(reader, number)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(LmdbPageReader, "leaf", failing)
+        with opened(old) as store:
+            assert sum(map(len, unreadable(store, written).values())) == len(pages.leaf(leaf))
+    (old / DAMAGED_FILE).rename(old / LEGACY_FILE)
+    with opened(old) as store:
+        assert (content(store), list(store.environment.early_damage)) == (written, [])
+        check_integrity(store)
+    assert not list(old.glob("legacy*"))
+
+
 @pytest.mark.parametrize("text", ["in use and", "not in order"])
 def test_a_damaged_list_of_free_pages_costs_no_batch(
     old: Path, written: Content, text: str, caplog: pytest.LogCaptureFixture
@@ -480,11 +516,10 @@ def test_a_damaged_list_of_free_pages_costs_no_batch(
     assert text in caplog.text
 
 
-@pytest.mark.usefixtures("stay")
 def test_a_damaged_pointer_makes_no_hole_of_a_leaf_that_is_needed(
     old: Path, written: Content, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The first leaf of a log that is dropped seems to be one of another log."""
+    """The first leaf of a log seems to be one of another log."""
     file = old / "data.mdb"
     pages, page = tree_page(file, BATCHES)
     keys, children = pages.branch(pages.trees[BATCHES].root)
@@ -492,24 +527,5 @@ def test_a_damaged_pointer_makes_no_hole_of_a_leaf_that_is_needed(
     with file.open("r+b") as data:
         os.pwrite(data.fileno(), struct.pack("=I", needed), pointers(file, page)[0])
     with opened(old) as store:
-        done(store, DropLog(key(1)))
-        settle(store)
-        assert content(store) == {key(2): written[key(2)], key(3): written[key(3)]}
-    assert "are not those that lead to it" in caplog.text
-
-
-@pytest.mark.usefixtures("stay")
-def test_no_hole_is_made_before_the_index_could_be_read(old: Path, written: Content) -> None:
-    """The first step learns which batches are needed. It is repeated if it finds no slot in the table of readers."""
-    with opened(old, max_readers=8) as store:
-        with contextlib.ExitStack() as readers:
-            with contextlib.suppress(lmdb.ReadersFullError):
-                while True:
-                    readers.enter_context(store.environment.begin())
-            Committer(store).sweep()
-        clock = count(0, checkpoints.RETRY_MS)
-        store.environment.now_ms = lambda: next(clock)
-        for _ in range(3):
-            Committer(store).sweep()
-        assert store.environment.legacy_spare_bytes == 0
-        assert content(store) == written
+        assert list(unreadable(store, written)) == [key(1)]
+    assert "cannot be read" in caplog.text
