@@ -147,14 +147,7 @@ class ClusterPlan:
 
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
-        fields = asdict(self)
-        for name in ("auto_create_topics", "read_from_followers", "tier_location"):
-            if not fields[name]:
-                del fields[name]  # so that earlier versions can read it
-        for node in fields["nodes"]:
-            if node["host"] == HOST:
-                del node["host"]  # so that earlier versions can read it
-        return json.dumps(fields, indent=2)
+        return json.dumps(asdict(self), indent=2)
 
     @classmethod
     def from_json(cls, text: str) -> Self:

@@ -12,7 +12,6 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from penstock.client.backup.formats.backup_format import BackupSegmentBuilder
 from penstock.client.backup.formats.tier_format import TierObjectName, with_table
-from penstock.client.backup.tiers.tier_job import index_object
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import NewRecord, build
@@ -33,6 +32,7 @@ from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
 from tests.access.source_users import copy_of_user
 from tests.access.world import RECORD, SCHEMA, World
+from tests.client.backup.old_index import index_object
 from tests.cluster.mirrors.mirror_calls import stored
 from tests.cluster.transactions.transacting import transactional_batch
 

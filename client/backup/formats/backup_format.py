@@ -21,7 +21,6 @@ from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.payload import check_payload
-from penstock.protocol.priority_settings import PRIORITY_SETTINGS, has_priorities, without_priorities
 
 # ---- Segments: the batches of a part of a log, as one object of a backup.
 #
@@ -160,16 +159,16 @@ def _can_merge(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> boo
 
 FORMAT = 4
 """A reader of this format ignores the fields that it does not know, unless the manifest lists them in `requires`."""
-FORMAT_WITHOUT_RESTORE_POINTS, FORMAT_WITHOUT_TIERS, FORMAT_WITHOUT_QUEUES = 3, 2, 1
-"""A manifest has the lowest format that it needs."""
+FIRST_FORMAT = 1
+"""The oldest format that is read. Each later one has added fields."""
 _OPTIONAL = (
     *(("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None)),
     *(("is_tier", False), ("catalog", ""), ("catalog_bytes", 0), ("is_incomplete", False)),
     *(("clusters", ()), ("omitted", None), ("earlier", ()), ("taken_over", "")),
 )
-"""The fields that are left out while they have these values, because earlier formats do not have them."""
+"""The fields that are left out while they have these values."""
 _PRIORITIES_LACKING = "its priorities (restore with version 0.21 to keep them)"
-"""Stored among a queue's `other_topics`, which a restore of version 0.20 names as what the queue comes back without."""
+"""Manifests of version 0.21 have this note among the `other_topics` of a queue with priorities. It is no topic."""
 _Entry = TypeVar("_Entry")
 FOLDER = "backups/"
 SUFFIX = ".json"
@@ -340,36 +339,15 @@ def backup_at(path: str) -> str | None:
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Serialize a manifest as JSON, with its format number and checksum."""
     fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one not in _OPTIONAL))
-    if manifest.queues:
-        fields["queues"] = [_stored_queue(one) for one in fields["queues"]]
     backup = _text(fields | {"requires": ["catalog"]} if manifest.catalog else fields)
-    return f'{{"format":{_format_of(manifest)},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
-
-
-def _stored_queue(queue: dict[str, Any]) -> dict[str, Any]:
-    """Move the settings of priorities to a field of their own, since version 0.20 fails at a setting that it lacks."""
-    settings = queue["settings"]
-    stored = queue | {"settings": without_priorities(settings)}
-    if has_priorities(settings):
-        stored["priority_settings"] = {name: settings[name] for name in PRIORITY_SETTINGS}
-        stored["other_topics"] = [*queue["other_topics"], _PRIORITIES_LACKING]
-    return stored
-
-
-def _format_of(manifest: BackupManifest) -> int:
-    has_tail = any(one.stable_end is not None for topic in manifest.topics for one in topic.partitions)
-    if manifest.inexact is not None or has_tail or manifest.catalog or any(topic.lineage for topic in manifest.topics):
-        return FORMAT
-    if manifest.indexes:
-        return FORMAT_WITHOUT_RESTORE_POINTS
-    return FORMAT_WITHOUT_TIERS if manifest.queues else FORMAT_WITHOUT_QUEUES
+    return f'{{"format":{FORMAT},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
 
 
 def decode_manifest(path: str, data: bytes) -> BackupManifest:
     """Parse and verify a stored manifest. Raises DamagedObjectError."""
     try:
         document = json.loads(data)
-        if document["format"] not in range(FORMAT_WITHOUT_QUEUES, FORMAT + 1):
+        if document["format"] not in range(FIRST_FORMAT, FORMAT + 1):
             raise DamagedObjectError(path, f"its format is {document['format']}, this version reads {FORMAT}: upgrade")
         backup = document["backup"]
         if name_of(_text(backup).encode()) != document["sha256"]:
@@ -405,7 +383,7 @@ def _manifest(backup: dict[str, Any]) -> BackupManifest:
 
 
 def _queue(queue: dict[str, Any]) -> QueueBackup:
-    settings = queue["settings"] | queue.get("priority_settings", {})
+    settings = queue["settings"] | queue.get("priority_settings", {})  # version 0.21 has stored these apart
     other_topics = tuple(one for one in queue["other_topics"] if one != _PRIORITIES_LACKING)
     return _entry(QueueBackup, queue, settings=settings, topics=tuple(queue["topics"]), other_topics=other_topics)
 

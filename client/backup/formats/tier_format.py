@@ -284,13 +284,8 @@ EpochEnd = Callable[[int], int | None]
 A log forgets the epochs that end below its start. For those, it returns the start of the oldest epoch it knows."""
 
 
-def encode_index(entries: Iterable[IndexEntry], nonce: bytes) -> bytes:
-    """Serialize an index of format 1, which versions up to 0.18 write. It has only segments with their own objects."""
-    return _INDEX_MAGIC + nonce + b"".join(_ENTRY.pack(*entry[:10]) for entry in entries)
-
-
 def is_of_format_1(data: bytes) -> bool:
-    """Return whether `encode_index` has made an index."""
+    """Return whether an index has format 1, which versions up to 0.18 have written."""
     return data.startswith(_INDEX_MAGIC)
 
 

@@ -28,7 +28,6 @@ from penstock.client.backup.formats.backup_format import (
     PartitionBackup,
     empty_batches,
     gaps,
-    name_of,
 )
 from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.formats.tier_catalog import IndexRow, sources_of
@@ -37,8 +36,6 @@ from penstock.client.backup.formats.tier_format import (
     NO_NONCE,
     IndexEntry,
     TierIndex,
-    TierObjectName,
-    encode_index,
     entry_of,
     prefix_of,
     sequence_of,
@@ -391,9 +388,3 @@ async def attach_restored(
 
 # Former names, which programs may still import.
 ATTACH_BYTES, ATTACH_INDEXES = 128 * 1024 * 1024, 16
-
-
-def index_object(name: TierObjectName, entries: Iterable[IndexEntry], nonce: bytes = NO_NONCE) -> tuple[str, bytes]:
-    """Return the path and the content of an index of format 1."""
-    content = encode_index(entries, nonce)
-    return name._replace(is_index=True).path(name_of(content)), content

@@ -35,11 +35,13 @@ def state_of(partition, offsets, topic="t", cursor=10**6, **fields):
     return QueuePartitionState(topic=topic, partition=partition, cursor=cursor, jobs=jobs, **fields)
 
 
-def test_only_a_backup_with_queues_has_the_format_that_older_versions_refuse():
-    plain = json.loads(encode_manifest(PLAIN))
-    assert (plain["format"], "queues" in plain["backup"]) == (1, False)
-    assert json.loads(encode_manifest(WITH_QUEUE))["format"] == 2
-    assert decode_manifest("m", encode_manifest(WITH_QUEUE)) == WITH_QUEUE
+def test_every_manifest_has_the_current_format_and_the_settings_of_a_queue_in_one_place():
+    assert json.loads(encode_manifest(PLAIN))["format"] == 4
+    queue = replace(WITH_QUEUE.queues[0], settings={"lease_ms": 1, "priorities": {"t": 1}})
+    stored = encode_manifest(manifest := replace(PLAIN, queues=(queue,)))
+    (fields,) = json.loads(stored)["backup"]["queues"]
+    assert (fields["settings"], fields["other_topics"]) == (queue.settings, ["u"])
+    assert decode_manifest("m", stored) == manifest
 
 
 def test_pruning_keeps_the_states_of_queues():

@@ -8,11 +8,11 @@ import pytest
 from penstock.client.backup.formats import tier_format
 from penstock.client.backup.formats.tier_format import TierObjectName
 from penstock.client.backup.plans.backup_plan import DAY_MS
-from penstock.client.backup.tiers.tier_job import index_object
 from penstock.node.partitions.tier import cache, manager
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.backup_service_pb2 import AttachTierRequest
+from tests.client.backup.old_index import index_object
 from tests.node.partitions.replica import COMMITTED, KEY
 from tests.node.partitions.tier.test_catalogs import aged, in_small, write_at  # noqa: F401  a fixture
 from tests.node.partitions.tier.world import PLACE, World, refuse, saved

@@ -20,7 +20,6 @@ from penstock.client.backup.locations.folder_store import FolderObjectStore
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans import backup_plan
 from penstock.client.backup.tiers import inspection
-from penstock.client.backup.tiers.tier_job import index_object
 from penstock.client.backup.tiers.tier_recovery import save_later_records
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
@@ -29,6 +28,7 @@ from penstock.node.partitions.cleanup.cleaner import local_retention
 from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache
 from penstock.protocol.reasons import Reason
 from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse, TierPointer
+from tests.client.backup.old_index import index_object
 from tests.node.partitions.replica import COMMITTED, KEY, request
 from tests.node.partitions.tier.world import LOG, PLACE, World, refuse, saved, segments, with_index
 

@@ -27,7 +27,7 @@ from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans import pack_plan
 from penstock.client.backup.plans.backup_plan import ResumePosition
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.tiers.tier_job import TierWriter, index_object
+from penstock.client.backup.tiers.tier_job import TierWriter
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.partitions import PartitionReadRequest
@@ -43,6 +43,7 @@ from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConf
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1.record_pb2 import RecordSet
+from tests.client.backup.old_index import index_object
 from tests.node.partitions.replica import COMMITTED, KEY, FollowerSlot, Replica, request
 
 PLACE, LOG = TopicPartition("t", 0), LogId(*KEY)
