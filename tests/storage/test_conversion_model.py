@@ -7,7 +7,7 @@ from hypothesis.stateful import initialize, rule, run_state_machine_as_test
 
 from penstock.storage import Store, conversion
 from tests.storage.old_format import turn_old
-from tests.storage.support import use_small_limits
+from tests.storage.support import settle, use_small_limits
 from tests.storage.test_model import KEYS, OPTIONS, StoreMachine, new_batches
 
 
@@ -25,6 +25,7 @@ class ConvertingMachine(StoreMachine):
         found = [batch for model in self.logs.values() for batch in model.history]
         has_transactions = any(batch.header.transactional for batch in found) or self.rows_of("aborted")
         self.store = Store.open(turn_old(self.store, 5 if has_transactions else 3), OPTIONS)
+        settle(self.store)  # sweeps count the producers
         self.to_compare = set(KEYS)
         self.begin_group()
         self.dirty = True
