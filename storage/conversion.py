@@ -229,10 +229,10 @@ class _BatchConversion:
     def _run(self) -> None:
         left = self._ranges_left()
         if left and (pages := self._open_file()) is not None:
-            self._remove_unnamed_segments()
-            self._make_room(pages, left)
             text = "converting the store at %s: about %d bytes of records move from %s to segments"
             LOG.info(text, self._environment.path, self._total_bytes, LEGACY_FILE)
+            self._remove_unnamed_segments()
+            self._make_room(pages, left)
             self._begin_portion()
             for row, ranges in left:
                 self._convert_log(row, (each for span in ranges for each in intact_batches(pages, row.data, *span)))

@@ -471,11 +471,12 @@ class World:
         self.compact_store(("power", "sync folder", 1))  # the first after the one at the start
 
     def lose_migration(self) -> None:
-        """Lose power at its last rename, or be killed there and lose power soon after the next start."""
+        """Lose power at its last rename, or be killed there and lose power soon after the next start or two."""
         volume = self.volume
         self.migrate()
         volume.is_full = False
-        for armed in self.rng.choice(([("power", "rename", 1)], [("crash", "rename", 1), ("power", "create", 0)])):
+        killed, undoing, soon = ("crash", "rename", 1), ("crash", "rename", 0), ("power", "create", 0)
+        for armed in self.rng.choice(([("power", "rename", 1)], [killed, soon], [killed, undoing, soon])):
             self._close()
             volume.arm(*armed)
             with contextlib.suppress(Ended):
