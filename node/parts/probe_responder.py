@@ -9,7 +9,7 @@ from penstock.node.settings.config import NodeConfig
 if TYPE_CHECKING:
     from penstock.node.network.http_server import HttpListener
 
-_log = logging.getLogger("penstock.node.parts.stand_in")
+_log = logging.getLogger(__name__)
 STOP_GRACE_S = 1.0
 
 

@@ -68,7 +68,7 @@ from penstock.protocol.address import unmapped
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.tuples import new
 
-_log = logging.getLogger("penstock.node.listeners.kafka.connection")
+_log = logging.getLogger(__name__)
 
 MAX_WAITING = 100
 """Reading stops when this many requests of a connection have not begun."""

@@ -26,7 +26,7 @@ from penstock.node.process import shares
 from penstock.node.process.clock import agreed_ms
 from penstock.node.process.log_output import RateLimitedLogger
 
-_log = logging.getLogger("penstock.node.listeners.kafka.connection")
+_log = logging.getLogger(__name__)
 
 BASE_ITEMS = 50_000
 """A request may have this many items (see wire.py), plus one for each topic and partition of the cluster."""
