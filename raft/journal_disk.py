@@ -46,8 +46,8 @@ from penstock.storage.meta_pages import (
     check_commit_number,
     note_commit,
     read_meta_page,
-    remedy_of,
 )
+from penstock.storage.system_errors import remedy_of
 
 # ---- The journal's data file: creating, locking and opening it, and keeping it long enough.
 #
@@ -89,7 +89,7 @@ STRUCTURE_ERRORS = (
 """LMDB's errors for pages that are not what it wrote. BadTxnError is one of them: an unreported error made the
 transaction invalid. All other errors come from the disk or from limits of this process."""
 
-log = logging.getLogger("penstock.raft.journal_file")
+log = logging.getLogger(__name__)
 
 
 class RaftJournalFile:
