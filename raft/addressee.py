@@ -1,9 +1,8 @@
 """Makes sure that a call between nodes reaches the node that it is meant for, its addressee (ADR 40).
 
 An address may have been reused by another node, even one of another cluster. So every call on the peer listener names
-the cluster and the node in its gRPC metadata, and any other node refuses it. Versions before 0.8 send no names, and
-serve whatever arrives. Once a cluster has its UUID, none of its nodes runs such a version: from then on it refuses
-calls without names, and makes its own at paths that those versions do not serve.
+the cluster and the node in its gRPC metadata, and any other node refuses it. Once a node knows its cluster's UUID, it
+calls at paths with a prefix, which no server serves that does not check the names.
 
 The UUID tells clusters of the same name (`cluster_id`) apart. A node may know only a prefix of it: nothing yet, or just
 UPGRADED, which says that the cluster was founded without a UUID. The UUID is "complete" with its random part, and
@@ -22,6 +21,7 @@ from penstock.internal.v1 import raft_pb2
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
 from penstock.protocol.stream_status import failure_of
+from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION
 from penstock.raft.cluster_uuid import UPGRADED, is_complete, is_late, may_be_same, shown_journals
 
 HEADER = "penstock-addressee-bin"
@@ -96,17 +96,14 @@ def refusal(own: NodeAddressee, method: str, metadata: Iterable[tuple[str, str |
     if header == metadata_for(own)[0][1]:
         return None
     if not isinstance(header, bytes):
-        if is_complete(own.cluster_uuid):
-            return AddresseeMismatch(
-                f"this is {own}, which needs Penstock 0.8 or newer, but the caller has an older version"
-            )
-        named = own._replace(cluster_uuid=UPGRADED)  # a version before 0.8 calls; assume that it means this node
-    else:
-        try:
-            message = raft_pb2.Addressee.FromString(header)
-        except DecodeError:
-            return AddresseeMismatch(f"this is {own}, and it cannot read whom the call is for")
-        named = NodeAddressee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
+        return AddresseeMismatch(
+            f"this is {own}, and the caller is no node, or runs a version before {OLDEST_VERSION}: {FULL_STOP}"
+        )
+    try:
+        message = raft_pb2.Addressee.FromString(header)
+    except DecodeError:
+        return AddresseeMismatch(f"this is {own}, and it cannot read whom the call is for")
+    named = NodeAddressee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
     return _mismatch(own, named, method)
 
 
@@ -139,7 +136,7 @@ def _is_catching_up(named: NodeAddressee, method: str) -> bool:
 
 
 def wrong_addressee(text: str) -> PenstockError:
-    """Return the error of a call that has reached the wrong node. All versions take it as "no effect, try again"."""
+    """Return the error of a call that has reached the wrong node. Callers take it as "no effect, try again"."""
     return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: "true"})
 
 

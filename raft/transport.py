@@ -39,6 +39,7 @@ from penstock.protocol.address import canonical, grpc_target
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.protocol.keepalive import FIXED_WINDOW
 from penstock.protocol.stream_status import StreamEndStatus
+from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION
 from penstock.raft import messages
 from penstock.raft.addressee import NodeAddressee, addressed
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
@@ -91,8 +92,7 @@ class HandshakeError(Exception):
 class PeerSendQueue:
     """Messages to be sent on one stream. `count` runs on the consensus thread, everything else on the event loop."""
 
-    def __init__(self, *, takes_parts: bool) -> None:
-        self.takes_parts = takes_parts  # as the peer's greeting says
+    def __init__(self) -> None:
         self._waiting: deque[tuple[raft_pb2.RaftMessage, int]] = deque()
         self._ready = asyncio.Event()
         self._is_silent = False  # nothing was sent for so long that a keepalive is due
@@ -312,7 +312,7 @@ class OutboundPeerStream:
         self._misses = 0
         if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
             log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
-        queue, silence = PeerSendQueue(takes_parts=greeting.hello.takes_parts), StreamIdleTimer()
+        queue, silence = PeerSendQueue(), StreamIdleTimer()
         self._transport.opened(self.peer, queue)
         try:
             await _first_of(queue.run(write, KEEPALIVE_S), read(), silence.watch())
@@ -367,7 +367,7 @@ class RaftTransport:
             queue = self._queues.get(peer)
             if queue is not None:
                 record = messages.encode(message)
-                for part in split(record) if queue.takes_parts and record.ByteSize() > PART_BYTES else (record,):
+                for part in split(record) if record.ByteSize() > PART_BYTES else (record,):
                     size = part.ByteSize()
                     queue.count(size)
                     encoded.append((queue, part, size))
@@ -468,6 +468,8 @@ class RaftTransport:
             raise HandshakeError(f"{text}: run the same version of Penstock on both")
         if hello.cluster_id != cluster:
             raise HandshakeError(f"the peer belongs to cluster {hello.cluster_id!r}, but this node to {cluster!r}")
+        if not hello.takes_parts:
+            raise HandshakeError(f"the peer runs a version before {OLDEST_VERSION}: {FULL_STOP}")
         if hello.to_node != node:
             raise HandshakeError(f"the peer wants to reach node {hello.to_node}, but this is node {node}")
         # `peer` is None for an inbound stream, which any other node may open.
@@ -479,8 +481,7 @@ class RaftTransport:
         """Raise HandshakeError if the peer may belong to another cluster of the same name, as far as this node knows.
 
         If the cluster was founded without a UUID and only one of the two nodes knows it yet, they must know a journal
-        id in common, unless the other node has an empty disk. A version before 0.8 greets like a node with an empty
-        disk, but only on a stream that was opened before the cluster got its UUID.
+        id in common, unless the other node has an empty disk.
         """
         hello, own_uuid, cluster_id = greeting.hello, self.cluster_uuid(), self.identity.cluster_id
         if not may_be_same(hello.cluster_uuid, own_uuid):
@@ -577,7 +578,7 @@ class RaftTransport:
                     self._refused = str(error)
                 code = _TWIN if isinstance(error, TwinError) else grpc.StatusCode.FAILED_PRECONDITION
                 await context.abort(code, str(error))
-            queue = PeerSendQueue(takes_parts=first.hello.takes_parts)
+            queue = PeerSendQueue()
             await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting, queue), context)
 
     async def _serve_admitted(self, inbound: InboundPeerStream, context: Any) -> None:

@@ -44,7 +44,7 @@ class NodeIdClaims:
     def acquire(self, hello: raft_pb2.RaftHello, origin: str = "") -> NodeIdClaim:
         """Count a new stream of the process that greets, which comes from `origin`. Raises NodeIdTakenError."""
         claim = self._claims.get(hello.from_node)
-        if claim is None or (_process(claim.hello) != _process(hello) and self._must_yield(claim, hello, origin)):
+        if claim is None or (claim.hello.start_id != hello.start_id and self._must_yield(claim, hello, origin)):
             claim = self._claims[hello.from_node] = NodeIdClaim(hello)
         claim.streams += 1
         return claim
@@ -76,7 +76,3 @@ class NodeIdClaims:
         claim.streams -= 1
         if not claim.streams and self.holds(peer, claim):
             del self._claims[peer]
-
-
-def _process(hello: raft_pb2.RaftHello) -> bytes:
-    return hello.start_id or hello.journal_id  # versions before 0.13 name only their journal

@@ -42,7 +42,7 @@ from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
-from penstock.raft.metadata.command import KAFKA_LEVEL, SUPPORTED_LEVEL
+from penstock.raft.metadata.command import SUPPORTED_LEVEL
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -69,7 +69,7 @@ class Logs:
         self._loop = asyncio.get_running_loop()
         image = image_of(PARTITIONS)
         nodes = {node_id: replace(node, supported_level=SUPPORTED_LEVEL) for node_id, node in image.nodes.items()}
-        self.view = MetadataCache(replace(image, nodes=nodes, feature_level=KAFKA_LEVEL))
+        self.view = MetadataCache(replace(image, nodes=nodes, feature_level=SUPPORTED_LEVEL))
 
     def locator(self, node_id: int) -> PartitionLocator:
         """Return a locator that finds these partitions in a node."""

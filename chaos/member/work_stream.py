@@ -4,8 +4,6 @@ import asyncio
 import contextlib
 from typing import Any
 
-import grpc
-
 from penstock.client.network.failures import within
 from penstock.v1 import queue_service_pb2 as pb
 
@@ -21,12 +19,7 @@ class WorkStream:
         """Do what the stub's Take does, with the same errors."""
         call, self._idle = self._idle or self._stub.Work(), None
         request.timeout.FromMilliseconds(round(1000 * timeout))
-        try:
-            response = await within(timeout, _exchange(call, request))
-        except grpc.aio.AioRpcError as failure:
-            if failure.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                raise
-            return await self._stub.Take(request, timeout=timeout)
+        response = await within(timeout, _exchange(call, request))
         self._idle = call
         return response
 

@@ -196,7 +196,7 @@ class Admin:
         """Create a topic. The default `partitions` and `replication_factor` are the cluster's.
 
         `assignments` names the nodes of each partition's replicas instead. The call has a request id, so it is retried
-        after a lost answer. Raises TopicExistsError, InvalidRequestError, and UNSUPPORTED if the nodes lack a setting.
+        after a lost answer. Raises TopicExistsError and InvalidRequestError.
         """
         return await topic_requests.create_topic(
             self._caller, name, partitions, replication_factor, config, assignments, validate_only=validate_only
@@ -368,14 +368,7 @@ class Admin:
         request = cluster_pb.CheckDowntimeRequest(
             node_id=node_id, reserve=reserve, renew=renew, allow_under_min_isr=allow_under_min_isr
         )
-        try:
-            return cluster.downtime_of(request, await cluster.check_downtime(self._caller, request))
-        except PenstockError as error:
-            if error.reason is not Reason.UNSUPPORTED:
-                raise
-        # The cluster is too old for this call, so the client decides, and nothing can be reserved.
-        check = cluster.judged(await self.describe_cluster(), await self.health(), node_id)
-        return replace(check, caveat=cluster.NOT_RESERVED) if reserve and not check.objections else check
+        return cluster.downtime_of(request, await cluster.check_downtime(self._caller, request))
 
     async def check_machine_downtime(
         self, machine: str, *, reserve: bool = False, renew: bool = False, allow_under_min_isr: bool = False
@@ -409,7 +402,7 @@ class Admin:
         """Undo `retire_broker` for a running node. Return whether it was draining. Moves of partitions go on.
 
         Raises InvalidRequestError if there is no such node, UnavailableError if it is down or stopping, and
-        OutcomeUnknownError: then repeat the call. A node of an older version refuses with UNSUPPORTED.
+        OutcomeUnknownError: then repeat the call.
         """
         address = await self._address_of(node_id)
         return await cluster.undrain_broker(self._caller, node_id, address, validate_only=validate_only)
@@ -552,7 +545,7 @@ class Admin:
     async def set_copy_throttle(self, bytes_per_second: int | None) -> None:
         """Set how fast each node copies moving partitions. 0 means no limit, and None the node's own setting.
 
-        `describe_cluster` shows it. Setting it raises the feature level to 16, and fails while a node is older.
+        `describe_cluster` shows it.
         """
         await cluster.set_copy_throttle(self._caller, bytes_per_second)
 
@@ -711,7 +704,7 @@ class Admin:
 
         The group may have members that read other topics. If one subscribes to a topic of these, nothing is deleted:
         this raises GroupNotEmptyError. `validate_only` returns what would be deleted. Raises OutcomeUnknownError if the
-        answer was lost. A node of an older version refuses with UNSUPPORTED.
+        answer was lost.
         """
         return await groups.delete_offsets(self._caller, group_id, topics, partitions, validate_only=validate_only)
 

@@ -45,7 +45,7 @@ class BrokerClients:
     others: ClientUsage | None = None
     """All further clients together, if there are more than 1,000."""
     error: PenstockError | None = None
-    """Why the node did not answer. UNSUPPORTED: its version is too old."""
+    """Why the node did not answer."""
 
 
 async def list_clients(

@@ -2,12 +2,11 @@
 
 A node is a broker, and its store is its partition data on disk. Voters are the nodes of the controller quorum. To
 "reserve" a downtime keeps other nodes from being allowed to go offline meanwhile. `caller.version` is the highest
-metadata version that the client has seen. UnknownCallError means that a node is too old to know an RPC.
+metadata version that the client has seen.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable
 from dataclasses import fields, replace
 from functools import partial
 from operator import attrgetter
@@ -22,28 +21,22 @@ from penstock.client.admin.descriptions import (
     DamagedRange,
     HealthProblem,
     HealthReport,
-    PartitionDescription,
     StoreRoom,
-    TopicDescription,
     VoterChange,
 )
 from penstock.client.admin.reassignments import DowntimeCheck
 from penstock.client.admin.topic_requests import topic_of
 from penstock.client.compat import Former
-from penstock.client.errors import InvalidRequestError, UnavailableError
-from penstock.client.network.failures import UnknownCallError
+from penstock.client.errors import InvalidRequestError
 from penstock.protocol.address import address_text
-from penstock.protocol.addressee import OTHER_NODE, WRONG_ADDRESSEE
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.health import NOTHING_KNOWN
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
-from penstock.protocol.versions import NodeVersion
 from penstock.v1 import cluster_service_pb2, common_pb2
 
 USAGE_TIMEOUT_MS = 5_000
 """How long a node may take to report its usage. Then it counts as not answering."""
-NOT_RESERVED = "nothing is reserved, because the nodes that answer have an older version"
 _DURABILITY = {
     common_pb2.DURABILITY_COMMIT: "commit",
     common_pb2.DURABILITY_INTERVAL: "interval",
@@ -114,13 +107,13 @@ async def check_downtime(
 ) -> cluster_service_pb2.CheckDowntimeResponse:
     """Ask any node whether a node or a machine may go offline.
 
-    If the node that answers may be cut off, or is too old to make a reservation, ask all nodes and use the best answer.
+    If the node that answers may be cut off, ask all nodes and use the best answer.
     """
     response_type, timeout_ms = cluster_service_pb2.CheckDowntimeResponse, min(caller.timeout_ms, USAGE_TIMEOUT_MS)
     request.min_metadata_version, request.request_id = caller.version, caller.open_session().unique()
     answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, response_type)
     # NOTHING_KNOWN is the objection of a node that knows no controller, and so may be cut off.
-    if NOTHING_KNOWN not in answer.objections and not _is_too_old(request, answer):
+    if NOTHING_KNOWN not in answer.objections:
         return answer
     call_at = partial(caller.open_session().caller.once, lambda c: c.cluster.CheckDowntime, request, response_type)
     calls = [call_at(address_text(one.host, one.port), timeout_ms) for one in await list_brokers(caller)]
@@ -128,17 +121,8 @@ async def check_downtime(
         answer,
         *(one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, response_type)),
     ]
-    # Prefer a node that is not cut off, then one that knows reservations, then the longest reservation.
-    return max(
-        answers, key=lambda one: (NOTHING_KNOWN not in one.objections, one.HasField("reserved_ms"), one.reserved_ms)
-    )
-
-
-def _is_too_old(
-    request: cluster_service_pb2.CheckDowntimeRequest, answer: cluster_service_pb2.CheckDowntimeResponse
-) -> bool:
-    """Whether the node said yes but ignored `reserve`, as versions without reservations do."""
-    return request.reserve and not answer.objections and not answer.HasField("reserved_ms")
+    # Prefer a node that is not cut off, then the longest reservation.
+    return max(answers, key=lambda one: (NOTHING_KNOWN not in one.objections, one.reserved_ms))
 
 
 def downtime_of(
@@ -150,29 +134,15 @@ def downtime_of(
     check = DowntimeCheck(
         request.node_id, tuple(objections), tuple(answer.single_replicas), under_min_isr=tuple(answer.under_min_isr)
     )
-    if _is_too_old(request, answer):
-        return replace(check, caveat=NOT_RESERVED)
     return replace(check, reserved_ms=answer.reserved_ms, caveat=answer.caveat)
 
 
 async def release_downtime(caller: AdminCaller, node_id: int, machine: str) -> bool:
-    """See `Admin.release_downtime`. If the nodes that answer are too old for the call, ask each node in turn."""
+    """See `Admin.release_downtime`."""
     request = cluster_service_pb2.ReleaseDowntimeRequest(node_id=node_id, machine=machine)
     response_type = cluster_service_pb2.ReleaseDowntimeResponse
-    try:
-        return (
-            await caller.change(lambda c: c.cluster.ReleaseDowntime, request, response_type, repeatable=True)
-        ).released
-    except UnknownCallError:
-        call_at = partial(
-            caller.open_session().caller.once, lambda c: c.cluster.ReleaseDowntime, request, response_type
-        )
-        for broker in await list_brokers(caller):
-            with suppress(UnknownCallError, UnavailableError):
-                answer = await call_at(address_text(broker.host, broker.port), caller.timeout_ms)
-                caller.version = max(caller.version, answer.metadata_version)
-                return answer.released
-        raise
+    answer = await caller.change(lambda c: c.cluster.ReleaseDowntime, request, response_type, repeatable=True)
+    return answer.released
 
 
 async def set_copy_throttle(caller: AdminCaller, bytes_per_second: int | None) -> None:
@@ -189,11 +159,7 @@ async def undrain_broker(caller: AdminCaller, node_id: int, address: str, *, val
     request = cluster_service_pb2.UndrainBrokerRequest(
         node_id=node_id, validate_only=validate_only, min_metadata_version=caller.version
     )
-    try:
-        answer = await ask_node(caller, (node_id, address), "UndrainBroker", request, write=not validate_only)
-    except UnknownCallError:
-        text = f"the version of node {node_id} cannot do this: start the node again, which also ends its drain"
-        raise UnknownCallError(Reason.UNSUPPORTED, text) from None
+    answer = await ask_node(caller, (node_id, address), "UndrainBroker", request, write=not validate_only)
     caller.version = max(caller.version, answer.metadata_version)
     return bool(answer.was_draining)
 
@@ -216,10 +182,7 @@ async def compact_store(caller: AdminCaller, node_id: int, address: str, *, vali
 async def ask_node(caller: AdminCaller, node: tuple[int, str], method: str, request: Any, *, write: bool) -> Any:
     """Make a call of ClusterService that the node with this id and address must answer itself."""
     rpc, returns = attrgetter(f"cluster.{method}"), vars(cluster_service_pb2)[f"{method}Response"]
-    try:
-        return await caller.open_session().caller.at_node(rpc, request, returns, node, caller.timeout_ms, write=write)
-    except UnknownCallError:
-        raise UnknownCallError(Reason.UNSUPPORTED, f"node {node[0]} is too old for this: upgrade it") from None
+    return await caller.open_session().caller.at_node(rpc, request, returns, node, caller.timeout_ms, write=write)
 
 
 def ranges_of(found: Iterable[cluster_service_pb2.DamagedRange]) -> tuple[DamagedRange, ...]:
@@ -241,18 +204,11 @@ async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsag
             on_detour=address_errors.append,  # gets the error of the node's own address, before another way is tried
         )
     except PenstockError as error:
-        # Behind one address for several nodes, the node that is reached should forward the call, and not refuse it.
-        is_shared = session.connections.cluster.addresses.count(address) > 1
-        if is_shared and error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
-            text = f"the node that was reached at {address} is too old to pass calls on"
-            return BrokerUsage(broker.node_id, None, None, None, PenstockError(Reason.UNSUPPORTED, text))
         return BrokerUsage(broker.node_id, None, None, None, error, address_error=next(iter(address_errors), None))
     usage = BrokerUsage(broker.node_id, answer.cpu_time_ms, answer.resident_bytes, answer.uptime_ms)
-    usage = replace(usage, address_error=next(iter(address_errors), None))
-    if answer.store_state == common_pb2.STORE_STATE_UNSPECIFIED:  # an older version
-        return usage
     return replace(
         usage,
+        address_error=next(iter(address_errors), None),
         store_state=_STORE_STATES.get(answer.store_state, str(answer.store_state)),
         store_used_bytes=answer.store_used_bytes,
         store_capacity_bytes=answer.store_capacity_bytes,
@@ -274,7 +230,6 @@ async def change_voters(caller: AdminCaller, node_id: int, *, voter: bool, valid
 
 
 def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
-    version, commit = NodeVersion.of(broker.version)  # an older node leaves the commit inside this text
     return BrokerDescription(
         node_id=broker.node_id,
         host=broker.host,
@@ -287,10 +242,10 @@ def _broker(broker: cluster_service_pb2.Broker) -> BrokerDescription:
         fenced=broker.fenced,
         durability=_DURABILITY.get(broker.durability, str(broker.durability)),
         voter=broker.voter,
-        version=version,
+        version=broker.version,
         store_state=_STORE_STATES.get(broker.store_state),
         draining=broker.draining,
-        commit=broker.commit or commit or None,
+        commit=broker.commit or None,
     )
 
 
@@ -308,31 +263,3 @@ def change_of(metadata: cluster_service_pb2.ClusterMetadata) -> VoterChange | No
     if not metadata.HasField("voter_change"):
         return None
     return VoterChange(metadata.voter_change.node_id, metadata.voter_change.voter)
-
-
-def judged(cluster: ClusterDescription, health: HealthReport, node_id: int) -> DowntimeCheck:
-    """Decide in the client whether a node may go offline, for clusters that are too old for CheckDowntime.
-
-    This is stricter than that call: any problem is a reason to wait. Raises InvalidRequestError for an unknown node.
-    """
-    node_ids = [broker.node_id for broker in cluster.brokers]
-    if node_id not in node_ids:
-        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"no node {node_id} is registered, only {sorted(node_ids)}")
-    isr_objections = [
-        f"{name} would have fewer than {topic.config.min_insync_replicas} in-sync replicas"
-        for topic, one, name in _in_sync_on(cluster, node_id)
-        if len(one.replicas) > 1 and len(one.isr) <= topic.config.min_insync_replicas
-    ]
-    single_replicas = [name for _, one, name in _in_sync_on(cluster, node_id) if len(one.replicas) == 1]
-    return DowntimeCheck(
-        node_id, (*(problem.message for problem in health.problems), *isr_objections), tuple(single_replicas)
-    )
-
-
-def _in_sync_on(
-    cluster: ClusterDescription, node_id: int
-) -> Iterator[tuple[TopicDescription, PartitionDescription, str]]:
-    for topic in cluster.topics:
-        for one in topic.partitions:
-            if node_id in one.isr:
-                yield topic, one, f"partition {one.partition} of {topic.name!r}"

@@ -85,7 +85,7 @@ class BrokerDescription:
     machine: str = ""
     """The name of the node's machine, or empty. Nodes of one machine fail together."""
     kafka_address: str = ""
-    """Where Kafka clients connect, as `host:port`. Empty if the node does not serve them or is older than 0.12."""
+    """Where Kafka clients connect, as `host:port`. Empty if the node does not serve them."""
     listeners: tuple[BrokerListener, ...] = ()
     """Its named listeners. `host`, `port` and `kafka_address` are those of the listener that this client uses."""
 
@@ -101,7 +101,7 @@ class BrokerUsage:
     uptime_ms: int | None
     """Time since the process started. If it is less than before, the node was restarted."""
     error: PenstockError | None = None
-    """Why the node did not answer. UNSUPPORTED: its version is too old."""
+    """Why the node did not answer."""
     store_state: str | None = None
     """How full the store is: "ok", "nearly-full" or "full". This and the following figures are None if the node is too
     old to report them."""
@@ -143,7 +143,7 @@ class ClusterDescription:
     voter_change: VoterChange | None = None
     """The change of voters that is in progress, if any."""
     cluster_uuid: str = ""
-    """A random id that tells apart clusters with the same `cluster_id`. Empty until all nodes have version 0.8."""
+    """A random id that tells apart clusters with the same `cluster_id`."""
     copy_bytes_per_second: int | None = None
     """The limit set by `Admin.set_copy_throttle`. 0 means no limit, and None that each node's own setting applies."""
 
@@ -279,4 +279,4 @@ class BrokerLogs:
     logs: tuple[LogDescription, ...]
     """Sorted by topic id and partition. Empty if the node did not answer."""
     error: PenstockError | None = None
-    """Why the node did not answer. UNSUPPORTED: its version is too old."""
+    """Why the node did not answer."""

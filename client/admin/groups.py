@@ -469,15 +469,9 @@ async def delete_offsets(
     if not names and not chosen:
         return {}
     request = pb.DeleteOffsetsRequest(group_id=group_id, topics=names, partitions=chosen, validate_only=validate_only)
-    try:
-        answer = await caller.change(
-            lambda c: c.groups.DeleteOffsets, request, pb.DeleteOffsetsResponse, repeatable=validate_only
-        )
-    except PenstockError as error:
-        if error.reason is not Reason.UNSUPPORTED:
-            raise
-        text = "deleting offsets needs nodes of version 0.20: upgrade them, or use Kafka's tools. Nothing was deleted"
-        raise PenstockError(Reason.UNSUPPORTED, text) from error
+    answer = await caller.change(
+        lambda c: c.groups.DeleteOffsets, request, pb.DeleteOffsetsResponse, repeatable=validate_only
+    )
     return {TopicPartition(one.topic, one.partition): committed_of(one.committed) for one in answer.offsets}
 
 

@@ -5,7 +5,6 @@ is leased, put back, delayed or waiting for its key, and "settled" once it is do
 is written to a dead-letter topic as a "dead letter". See docs/queue-concepts.md.
 """
 
-import copy
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal, NamedTuple, TypeAlias
@@ -151,8 +150,8 @@ class QueueDescription:
     """Sorted by topic and partition."""
     workers: tuple[QueueWorker, ...]
     """Sorted by name."""
-    knows_workers: bool | None = None
-    """False for 10 s after the coordinator has changed: workers without jobs may be missing. None before 0.21."""
+    knows_workers: bool = True
+    """False for 10 s after the coordinator has changed: workers without jobs may be missing."""
 
     @property
     def dead_letter_topics(self) -> tuple[str, ...]:
@@ -370,20 +369,9 @@ async def alter_queue(
 
 
 async def submit_settings(caller: AdminCaller, request: pb.CreateQueueRequest | pb.AlterQueueRequest) -> QueueSettings:
-    """Create or alter a queue. Raises UNSUPPORTED, before any change, if a node is too old for its priorities.
-
-    Such a node would ignore them, so a dry run goes first. A newer node refuses that while the cluster has an old one.
-    """
-    asked, method = request.settings, type(request).__name__.removesuffix("Request")
-    is_new = any(asked.priorities.values()) or asked.lower_priority_percent or asked.include_priority_topics
-    if is_new and not request.validate_only:
-        dry_run = copy.deepcopy(request)
-        dry_run.validate_only = True
-        await submit_settings(caller, dry_run)
+    """Create or alter a queue."""
+    method = type(request).__name__.removesuffix("Request")
     answer = await operate(caller, method, request, repeatable=method == "AlterQueue")
-    if is_new and not answer.settings.HasField("lower_priority_percent"):
-        text = f"queue {request.queue!r} cannot have priorities until all nodes run version 0.21: upgrade them first"
-        raise PenstockError(Reason.UNSUPPORTED, text)
     return _settings(answer.settings)
 
 
@@ -409,8 +397,9 @@ async def describe_queue(caller: AdminCaller, name: str) -> QueueDescription:
     request = pb.DescribeQueueRequest(queue=name)
     answer = await caller.read(lambda c: c.queues.DescribeQueue, request, pb.DescribeQueueResponse)
     workers = tuple(QueueWorker(one.worker, one.leased, _ms(one, "idle")) for one in answer.workers)
-    knows_workers = answer.knows_workers if answer.HasField("knows_workers") else None
-    return QueueDescription(_summary(answer.summary), tuple(map(_partition, answer.partitions)), workers, knows_workers)
+    return QueueDescription(
+        _summary(answer.summary), tuple(map(_partition, answer.partitions)), workers, answer.knows_workers
+    )
 
 
 async def list_leases(caller: AdminCaller, request: pb.ListLeasesRequest, limit: int | None) -> list[JobLease]:
@@ -421,8 +410,6 @@ async def list_leases(caller: AdminCaller, request: pb.ListLeasesRequest, limit:
     while True:
         request.page_size = min(PAGE_SIZE, max_leases - len(leases))
         answer = await caller.read(lambda c: c.queues.ListLeases, request, pb.ListLeasesResponse)
-        if request.all_open and not answer.all_open:
-            raise PenstockError(Reason.UNSUPPORTED, "the queue's coordinator lists only leased jobs: upgrade it")
         for one in answer.leases:
             lease_fields = (
                 one.worker,

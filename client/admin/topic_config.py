@@ -90,7 +90,7 @@ def reset_names(names: Iterable[str]) -> list[str]:
 
 
 def config_of(message: pb.TopicConfig) -> TopicConfig:
-    """Make a description of the settings. An older server leaves out some, and uses the defaults for them."""
+    """Make a description of the settings. Those that the message leaves out have their defaults."""
     present = {field.name: value for field, value in message.ListFields()}
     return TopicConfig(**{one.name: _described(one, message, present.get(one.field)) for one in TOPIC_SETTINGS})
 
@@ -99,7 +99,7 @@ def _described(setting: TopicSetting, message: pb.TopicConfig, value: Any) -> An
     """Return a setting's value for a description. `value` is None if the message lacks the field."""
     if setting.type is SettingType.DURATION:
         return setting.default if value is None else value.ToMilliseconds()
-    if value is None:  # every server knows the settings of feature level 1
+    if value is None:  # the settings of feature level 1 are always sent
         value = getattr(message, setting.field) if setting.feature_level == 1 else setting.default
     return setting.choice_name(value) if setting.choices else value
 

@@ -16,10 +16,7 @@ from penstock.client.admin.topic_config import (
     reset_names,
 )
 from penstock.client.network.retry import CallRetryPolicy
-from penstock.protocol.errors import PenstockError
 from penstock.protocol.lineage import TopicLineage
-from penstock.protocol.reasons import Reason
-from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import topic_service_pb2
 
 
@@ -49,7 +46,6 @@ async def create_topic(  # noqa: PLR0913 - the arguments of the method
         answer = await caller.call_any_cluster(
             lambda c: c.topics.CreateTopic, request, topic_service_pb2.CreateTopicResponse, policy
         )
-    _check_known(request.config, answer.topic, "would be created" if validate_only else "was created")
     return topic_of(answer.topic)
 
 
@@ -93,17 +89,7 @@ async def alter_topic(
         answer = await caller.change(
             lambda c: c.topics.AlterTopic, request, topic_service_pb2.AlterTopicResponse, repeatable=True
         )
-    _check_known(request.config, answer.topic, "would be altered" if validate_only else "was altered")
     return topic_of(answer.topic)
-
-
-def _check_known(requested: topic_service_pb2.TopicConfig, topic: topic_service_pb2.Topic, outcome: str) -> None:
-    """Raise UNSUPPORTED if an older node has ignored a setting that was requested with a non-default value."""
-    wanted, present = config_of(requested), {field.name for field, _ in topic.config.ListFields()}
-    missing = [one for one in TOPIC_SETTINGS if one.feature_level > 1 and one.field not in present]
-    if names := [one.name for one in missing if getattr(wanted, one.name) != one.default]:
-        text = f"topic {topic.name!r} {outcome} without {', '.join(names)}, which the nodes' version does not know"
-        raise PenstockError(Reason.UNSUPPORTED, f"{text}: upgrade all nodes, then set it with `penstock topic alter`")
 
 
 def topic_of(topic: topic_service_pb2.Topic) -> TopicDescription:

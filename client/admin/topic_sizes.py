@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from penstock.client.admin import cluster
-from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
+from penstock.client.admin.calls import AdminCaller
 from penstock.client.admin.descriptions import BrokerDescription, PartitionDescription, TopicDescription
 from penstock.client.tasks import spawn
 from penstock.protocol.address import address_text
@@ -53,20 +53,16 @@ async def _brokers(caller: AdminCaller) -> list[BrokerDescription]:
 
 
 async def _of_node(caller: AdminCaller, broker: BrokerDescription, topics: Sequence[TopicDescription]) -> LogSizes:
-    """Nodes before 0.21 do not know `by_topic`, and answer with pages of logs."""
-    topic_ids = [topic.topic_id for topic in topics]
-    request = pb.ListLogsRequest(page_size=PAGE_SIZE, topic_ids=topic_ids, sizes_only=True, by_topic=True)
-    node, sizes = (broker.node_id, address_text(broker.host, broker.port)), dict[tuple[bytes, int], int]()
-    while True:
-        answer = await caller.open_session().caller.at_node(
-            lambda c: c.cluster.ListLogs, request, pb.ListLogsResponse, node, TIMEOUT_MS
-        )
-        sizes.update(((log.topic_id, log.partition), log.size_bytes) for log in answer.logs)
-        for one in answer.topics:
-            sizes.update(zip(((one.topic_id, index) for index in one.partitions), one.size_bytes, strict=True))
-        request.page_token = answer.next_page_token
-        if not request.page_token:
-            return sizes
+    request = pb.ListLogsRequest(topic_ids=[topic.topic_id for topic in topics], sizes_only=True, by_topic=True)
+    node = broker.node_id, address_text(broker.host, broker.port)
+    answer = await caller.open_session().caller.at_node(
+        lambda c: c.cluster.ListLogs, request, pb.ListLogsResponse, node, TIMEOUT_MS
+    )
+    return {
+        (one.topic_id, index): size
+        for one in answer.topics
+        for index, size in zip(one.partitions, one.size_bytes, strict=True)
+    }
 
 
 def totals(topics: Sequence[TopicDescription], by_node: Mapping[int, LogSizes]) -> dict[str, int]:

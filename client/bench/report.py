@@ -10,7 +10,7 @@ from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.bench.machine import ClientResourceUsage, interpreter
 from penstock.client.bench.workload import BenchmarkPlan
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.reasons import Outcome
 
 
 @dataclass(slots=True)
@@ -167,10 +167,7 @@ def node_uses(before: Sequence[BrokerUsage], after: Sequence[BrokerUsage], secon
 
 def _node_use(before: BrokerUsage | None, after: BrokerUsage, seconds: float) -> NodeResourceUsage:
     if after.error is not None or after.cpu_time_ms is None or after.uptime_ms is None:
-        is_too_old = after.error is not None and after.error.reason is Reason.UNSUPPORTED
-        return NodeResourceUsage(
-            after.node_id, None, None, None, "unknown: an older version" if is_too_old else "unreachable"
-        )
+        return NodeResourceUsage(after.node_id, None, None, None, "unreachable")
     if before is None or before.cpu_time_ms is None or before.uptime_ms is None:
         return NodeResourceUsage(after.node_id, None, None, after.resident_bytes, "was unreachable at the start")
     if after.uptime_ms < before.uptime_ms:

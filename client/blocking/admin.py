@@ -114,7 +114,7 @@ class Admin(BlockingClient):
         """Create a topic. The default `partitions` and `replication_factor` are the cluster's.
 
         `assignments` names the nodes of each partition's replicas instead. The call has a request id, so it is retried
-        after a lost answer. Raises TopicExistsError, InvalidRequestError, and UNSUPPORTED if the nodes lack a setting.
+        after a lost answer. Raises TopicExistsError and InvalidRequestError.
         """
         return self._run(
             self._inner.create_topic(
@@ -271,7 +271,7 @@ class Admin(BlockingClient):
         """Undo `retire_broker` for a running node. Return whether it was draining. Moves of partitions go on.
 
         Raises InvalidRequestError if there is no such node, UnavailableError if it is down or stopping, and
-        OutcomeUnknownError: then repeat the call. A node of an older version refuses with UNSUPPORTED.
+        OutcomeUnknownError: then repeat the call.
         """
         return self._run(self._inner.undrain_broker(node_id, validate_only=validate_only))
 
@@ -363,7 +363,7 @@ class Admin(BlockingClient):
     def set_copy_throttle(self, bytes_per_second: int | None) -> None:
         """Set how fast each node copies moving partitions. 0 means no limit, and None the node's own setting.
 
-        `describe_cluster` shows it. Setting it raises the feature level to 16, and fails while a node is older.
+        `describe_cluster` shows it.
         """
         self._run(self._inner.set_copy_throttle(bytes_per_second))
 
@@ -468,7 +468,7 @@ class Admin(BlockingClient):
 
         The group may have members that read other topics. If one subscribes to a topic of these, nothing is deleted:
         this raises GroupNotEmptyError. `validate_only` returns what would be deleted. Raises OutcomeUnknownError if the
-        answer was lost. A node of an older version refuses with UNSUPPORTED.
+        answer was lost.
         """
         return self._run(
             self._inner.delete_offsets(group_id, topics=topics, partitions=partitions, validate_only=validate_only)

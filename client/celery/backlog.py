@@ -13,7 +13,6 @@ from penstock.client import (
     QueueDescription,
     QueueLimitError,
     QueuePartitionDescription,
-    QueueSummary,
     Record,
     TopicPartition,
     UnknownQueueError,
@@ -22,15 +21,12 @@ from penstock.client import (
 from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import LOG
 from penstock.client.celery.names import priority_of
-from penstock.client.celery.readers import ATTENDING
 from penstock.protocol.due_times import due_ms_of
 from penstock.protocol.limits import MAX_SETTLEMENTS
 
 POLL_S = 0.1
 STALL_S = 30.0
 """How long the reading of a topic may make no progress."""
-RETURN_S = 3.0
-"""How long a purge waits for workers to return to a coordinator before 0.21, which does not say whether it is new."""
 REACH_RETRIES = 30
 """How often a queue is asked again to drop jobs that it has not reached in time. Each call opens more of them."""
 _SPARED = (
@@ -75,54 +71,15 @@ def purge(cluster: Cluster, queue: str, *, only_due: bool) -> int:
 def _described_if_sparing(cluster: Cluster, queue: str) -> QueueDescription | None:
     """Describe a queue, unless a purge is to drop all its tasks."""
     described = _described(cluster, queue)
-    if described.workers or _may_have_workers(cluster, described):
-        return described
-    if described.knows_workers or not _has_delayed(cluster, queue, described):
-        return None
-    time.sleep(RETURN_S)
-    described = _described(cluster, queue)
-    return described if _spares(cluster, queue, described) else None
+    return described if described.workers or not described.knows_workers else None
 
 
 def _spares(cluster: Cluster, queue: str, described: QueueDescription) -> bool:
-    return bool(described.workers) or (
-        _has_delayed(cluster, queue, described) and _may_have_workers(cluster, described)
-    )
+    return bool(described.workers) or (not described.knows_workers and _has_delayed(cluster, queue, described))
 
 
 def _has_delayed(cluster: Cluster, queue: str, described: QueueDescription) -> bool:
     return any(one.counts.waiting or one.end_offset is None for one in _delayed(cluster, queue, described))
-
-
-def _may_have_workers(cluster: Cluster, described: QueueDescription) -> bool:
-    """Return whether a queue may have workers that it does not list.
-
-    If a worker or the coordinator is of 0.20, a worker without room shows only at the queues whose tasks it holds.
-    """
-    if described.knows_workers is False:
-        return True
-    for other in cluster.admin.list_queues():
-        if not _is_of_transport(cluster, other):
-            continue
-        if other.counts is None or (other.workers and described.knows_workers is None):
-            return True
-        if other.counts.leased and _has_old_holder(cluster, other.name):
-            return True
-    return False
-
-
-def _is_of_transport(cluster: Cluster, summary: QueueSummary) -> bool:
-    """Return whether a queue may be one of kombu's. The program may have queues of its own under the same prefix."""
-    prefix, _, queue = summary.name.partition(".")
-    return prefix == cluster.names.prefix and (summary.counts is None or f"{prefix}.tasks.{queue}" in summary.topics)
-
-
-def _has_old_holder(cluster: Cluster, name: str) -> bool:
-    try:
-        workers = cluster.admin.describe_queue(name).workers
-    except UnknownQueueError:
-        return False
-    return any(one.leased and not one.worker.startswith(ATTENDING) for one in workers)
 
 
 def _described(cluster: Cluster, queue: str) -> QueueDescription:

@@ -226,11 +226,9 @@ class PriorityTopics:
                     raise PenstockError(Reason.QUEUE_LIMIT, text)
 
     def _set(self, queue: str, added: Mapping[str, int], *, validate_only: bool = False) -> None:
-        settings = self._cluster.admin.alter_queue(
+        self._cluster.admin.alter_queue(
             self._names.queue(queue), priorities=added, include_priority_topics=True, validate_only=validate_only
         )
-        if not settings.include_priority_topics:  # a node ignores the settings that it does not know
-            raise PenstockError(Reason.UNSUPPORTED, "priorities need version 0.21 or later on all nodes")
 
 
 def _raise_if_out_of_time(error: PenstockError) -> None:

@@ -28,7 +28,7 @@ T = TypeVar("T")
 REFRESH_MS = 5_000
 """How often the client asks which nodes are fenced, in case it is watching one that is frozen."""
 ATTENDING = "kombu@"
-"""Begins the name of a worker that makes itself known at all its queues. Those of 0.20 do so only if they have room."""
+"""Begins the name of each worker. A purge of 0.21 takes a worker without it for one that hides at some queues."""
 PROBE_S = 0.5
 """How often a worker that stops asks whether any node is there."""
 SILENT_S = 3.0

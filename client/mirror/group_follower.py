@@ -13,12 +13,10 @@ from typing import NamedTuple
 from penstock.client.mirror.ends import OutputBarrier, PartitionCopy
 from penstock.client.mirror.groups import (
     KEPT_ORIGINS,
-    OLD_NODES,
     Offsets,
     TargetOffsets,
     copy_groups,
     fitting,
-    is_origin_unknown,
     may_pass,
     read_groups,
     set_back,
@@ -99,7 +97,6 @@ class GroupOffsetFollower:
         refused = [f"group {name!r} is left out: {one.message}" for name, one in errors.items() if not may_pass(one)]
         self.left_out = [*set_back(groups, here, copies), *filter(None, [no_room_note]), *sorted(refused)]
         self.left_out += [f"offsets of group {group_id!r} are not copied: {RUNS_TWICE}" for group_id in self.moved]
-        self.left_out += [OLD_NODES] if is_origin_unknown(here) else []
         if not waits_for:
             self._waiting = None
         if not self._failed_rounds:

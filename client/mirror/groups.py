@@ -41,7 +41,6 @@ GROUPS_AT_ONCE = 16
 COPIED_GROUPS = MAX_GROUPS * 9 // 10
 """Once the target has this many groups, further ones are created only by `move-group` or their own consumers."""
 NAMED_GROUPS = 10
-OLD_NODES = "until all nodes here are upgraded, offsets that the source deletes stay, and moved groups are not compared"
 KEPT_ORIGINS = frozenset({OFFSET_ORIGIN_HERE, OFFSET_ORIGIN_FINAL})
 """The origins of offsets that a running mirror leaves as they are."""
 
@@ -187,13 +186,6 @@ def not_followed(here: Mapping[str, Offsets]) -> Iterator[str]:
         )
         text = f"these groups have moved or committed here, and keep those offsets: {named}"
         yield f"{text}. One that has gone on at the source repeats or skips records here"
-    if is_origin_unknown(here):
-        yield OLD_NODES
-
-
-def is_origin_unknown(here: Mapping[str, Offsets]) -> bool:
-    """Return whether a coordinator here is too old to tell which offsets are copies."""
-    return any(not one.origin for some in here.values() for one in some.values())
 
 
 @dataclass(frozen=True, slots=True)

@@ -328,7 +328,7 @@ class _PreviewJob:
         groups = [one for one in chosen if any(at.topic in names for at in one.offsets)]
         target_group_ids = {one.group_id for one in await self._target.list_groups()}
         result.obstacles += filter(None, [fitting(groups, target_group_ids, COPIED_GROUPS - len(target_group_ids))[1]])
-        result.obstacles += named_like_queues(groups, await queue_names(self._target) or ()) if groups else ()
+        result.obstacles += named_like_queues(groups, await queue_names(self._target)) if groups else ()
         self._groups, result.groups = groups, sorted(one.group_id for one in groups)
         return result.groups
 

@@ -44,7 +44,7 @@ from penstock.client.mirror.groups import (
 from penstock.client.mirror.letter_topics import copy_new_letter_topics, mirrored_letter_topics
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.preview import SchemaPlanner
-from penstock.client.mirror.queues import OLD_TARGET, QueueFollower, first_jobs
+from penstock.client.mirror.queues import QueueFollower, first_jobs
 from penstock.client.mirror.retention import KEEP_UNREAD, expiring_here, retention_findings, still_reading
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import (
@@ -106,8 +106,6 @@ class Promotion:
     notes: list[str] = field(default_factory=list)
     late: list[str] = field(default_factory=list)
     """A sentence for each topic that has records at the source which are not here, or may have."""
-    lacks_queues: bool = False
-    """Whether queues stay at the source, because the nodes here are too old for them. A note says so."""
 
 
 class SchemaSource(SchemaCopier, SchemaPlanner, Protocol):
@@ -126,7 +124,6 @@ async def mirrored_topics(target: MirrorTarget, names: Sequence[str]) -> tuple[l
 
     Their default dead-letter topics are among the mirrored ones.
     """
-    await target.check_support()
     present = await target.topics()
     if unknown := [name for name in names if name not in present]:
         raise MirrorError(f"this cluster has no topic {unknown[0]!r}")
@@ -474,9 +471,8 @@ class PromotionJob:
         """Copy the queues that read `topics`. With `planned` names instead, only check that this would work."""
         if self._options.with_groups:
             await self._persist(lambda: self._queues.follow(topics, planned), "queues are not copied", "Try again")
-            _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
-            self.result.lacks_queues = bool(self._queues.left_out)
-            notes = (*self._queues.left_out, *self._queues.notes, *self._queues.warnings)
+            _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out])
+            notes = (*self._queues.notes, *self._queues.warnings)
             self.result.notes += [one for one in notes if one not in self.result.notes]
 
     async def _copy_queues(self) -> None:

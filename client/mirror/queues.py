@@ -24,7 +24,7 @@ from typing import NamedTuple
 from penstock.client.admin.queues import QueueSettings, QueueSummary
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, lacks_priorities, pages_of, renamed_priorities
+from penstock.client.backup.plans.queue_plan import LOG_START, PAGE_JOBS, pages_of, renamed_priorities
 from penstock.client.errors import UnknownQueueError
 from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import MirrorError
@@ -35,20 +35,15 @@ from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic, TopicSelection, promoted_from
-from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import PROMOTED_FROM
-from penstock.protocol.priority_settings import has_priorities, without_priorities
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
-OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
 ONLY_HERE = "is only here. If it reads a copy, it gives all of its jobs: delete it if it is old"
 SAME_CLUSTER = "does not follow within one cluster. In the copy it begins where its setting `start` says"
-PRIORITIES_ASKED_MS = 60_000
-"""A target that is too old for priorities is asked again after this time."""
 
 Names = Mapping[str, str]
 """The names of topics in one cluster, by their names in the other."""
@@ -73,15 +68,14 @@ class ClusterQueues(NamedTuple):
 
 async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> ClusterQueues:
     """Return the selected queues, and their progress in the topics of `origins`, which maps names to the source's."""
-    summaries, queues = Listing(), Queues()
+    queues = Queues()
 
     async def read_progress(name: str) -> None:
         with contextlib.suppress(UnknownQueueError):  # it was deleted after the listing
             if progress := _progress_in(summaries[name], await admin.read_queue_state(name), origins):
                 queues[name] = progress
 
-    with contextlib.suppress(UnknownCallError):  # the cluster's version has no queues
-        summaries = {queue.name: queue for queue in await admin.list_queues() if selection.wants(queue.name)}
+    summaries = {queue.name: queue for queue in await admin.list_queues() if selection.wants(queue.name)}
     # A summary with an error does not name the queue's topics, so that queue may read any of them.
     relevant = [name for name, queue in summaries.items() if queue.error or origins.keys() & queue.topics]
     await for_each(relevant, read_progress, GROUPS_AT_ONCE)
@@ -396,9 +390,6 @@ class QueueFollower:
         """This round's other errors."""
         self._tokens: dict[str, str] = {}
         """The tokens that allow this round to write, by the topics' names here. A dry run has none."""
-        self._takes_priorities = False
-        self._ask_again_ms = 0
-        """When to ask the target again whether it takes priorities, if it did not."""
 
     async def follow(self, topics: Collection[TargetTopic], planned: Names | None = None) -> str:
         """Copy the queues of `topics`, in one round. Return why that is incomplete, or "".
@@ -439,7 +430,7 @@ class QueueFollower:
             if isinstance(error, MirrorError | UnknownQueueError) or may_pass(error):
                 self._temporary_errors.append(f"{what} for now: {error}")
             else:
-                self._refusals.add(OLD_TARGET if error.reason is Reason.UNSUPPORTED else f"{what}: {error.message}")
+                self._refusals.add(f"{what}: {error.message}")
 
     async def _follow(self, source: PenstockSource, names: Names, topics: Collection[TargetTopic], now_ms: int) -> int:
         """Copy the progress once its jobs' output records are here (rule 78). Return when that progress was read."""
@@ -507,21 +498,8 @@ class QueueFollower:
                 raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {min(foreign)} here")
             is_live = queue.here is not None and not copies.promoted.isdisjoint(queue.here.topics)
             pages = queue.pages_to_write(copies)
-            settings = await self._supported(queue, copies.settings_here(queue.there.settings))
+            settings = copies.settings_here(queue.there.settings)
             await self._copy(replace(queue.there, settings=settings), queue.here, pages, is_live=is_live)
-
-    async def _supported(self, queue: _QueueCopy, settings: QueueSettings) -> QueueSettings:
-        """Return the settings without the priorities if the target is too old for them, and warn of that."""
-        values, now_ms = asdict(settings), self._target.clock.monotonic_ms()
-        if not has_priorities(values):
-            return settings
-        if not self._takes_priorities and now_ms >= self._ask_again_ms:
-            self._takes_priorities = await self._target.takes_priorities(queue.name, exists=queue.here is not None)
-            self._ask_again_ms = now_ms + PRIORITIES_ASKED_MS
-        if self._takes_priorities:
-            return settings
-        self.warnings.append(f"queue {queue.name!r} is copied {lacks_priorities(values)}")
-        return QueueSettings(**without_priorities(values))
 
     async def _copy(
         self, queue: QueueSummary, here: QueueSummary | None, pages: Sequence[pb.QueueStatePage], *, is_live: bool
@@ -551,9 +529,6 @@ class QueueFollower:
 
     async def _create(self, name: str, settings: QueueSettings, *, is_dry_run: bool) -> None:
         """Create a queue that starts at the log start, so that it skips no job if its progress never arrives."""
-        # A node that is too old to take progress raises another error for this empty call. Then no queue is created.
-        with contextlib.suppress(UnknownQueueError):
-            await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
         from_start = replace(settings, start="earliest", start_duration_ms=None)
         await self._target.create_queue_copy(name, validate_only=is_dry_run, **asdict(from_start))
 

@@ -15,7 +15,6 @@ from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TargetTopic, TopicSelection
-from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.prefix_quotas import overlapping_prefix
 from penstock.v1.quota_service_pb2 import ListPrefixQuotasResponse
@@ -107,16 +106,7 @@ async def copy_quotas(
 async def _plan(source: MirrorSource, target: MirrorTarget, topics: MirroredTopics) -> QuotaPlan:
     if not isinstance(source, PenstockSource):
         return QuotaPlan()
-    try:
-        there = await source.admin.prefix_quotas()
-    except UnknownCallError:  # its version has none
-        return QuotaPlan()
-    try:
-        return plan_quotas(there, await target.prefix_quotas(), topics)
-    except UnknownCallError:
-        prefixes = [repr(one.prefix) for one in plan_quotas(there, ListPrefixQuotasResponse(), topics).changes]
-        text = f"a node here is older than 0.21, so the quotas of these prefixes are not copied: {some(prefixes)}"
-        return QuotaPlan(notes=[text] if prefixes else [])
+    return plan_quotas(await source.admin.prefix_quotas(), await target.prefix_quotas(), topics)
 
 
 # ---- Which quotas the target needs. Pure.

@@ -193,7 +193,6 @@ class MirrorRunner:
 
         Once it has started, it waits for clusters that fail or refuse, and raises only FINAL_ERRORS.
         """
-        await self._target.check_support()
         await self._target.check_own_addresses()
         if self._schemas is not None or self._access is not None:  # these are written before the topics
             await self._check_topics()

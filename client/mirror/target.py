@@ -19,7 +19,6 @@ from penstock.client.errors import UnknownGroupError, is_unknown
 from penstock.client.mirror.partition import STATE_TIMEOUT_MS
 from penstock.client.mirror.topics import TargetTopic, promoted_from, resets_for
 from penstock.client.network.connection import BrokerConnection
-from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import ask_leaders
 from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.records import TopicPartition
@@ -27,7 +26,6 @@ from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import CHOSEN_TOPICS, PROMOTED_AT, WITH_USERS, MirrorSetting
 from penstock.protocol.prefix_quotas import KEYS
-from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import mirror_service_pb2 as pb
@@ -60,14 +58,6 @@ class MirrorTarget(BackupAdmin):
 
     # ---- topics
 
-    async def check_support(self) -> None:
-        """Raise UNSUPPORTED if the cluster is too old for mirrors. It would drop the `mirror` setting of new topics."""
-        try:
-            await self._mirror_page(pb.ListMirrorsRequest(page_size=1))
-        except UnknownCallError:
-            text = "this cluster knows no mirrors: upgrade its nodes to version 0.12 or newer"
-            raise UnknownCallError(Reason.UNSUPPORTED, text) from None
-
     async def topics(self) -> dict[str, TargetTopic]:
         """Return all topics by name."""
         by_name: dict[str, TargetTopic] = {}
@@ -86,19 +76,15 @@ class MirrorTarget(BackupAdmin):
         return ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
 
     async def can_tier(self) -> bool:
-        """Return whether copies can leave the disks: the nodes have a tier.location, and none is older than 0.19."""
-        tiers = await self.list_tiers()
-        return bool(tiers.location) and tiers.HasField("state")
+        """Return whether copies can leave the disks: the nodes have a tier.location."""
+        return bool((await self.list_tiers()).location)
 
     async def create_copy(self, request: topic_pb.CreateTopicRequest, setting: MirrorSetting) -> TargetTopic:
-        """Create a mirrored topic. Raises UNSUPPORTED if nodes of an older version have dropped the setting."""
+        """Create a mirrored topic."""
         request.request_id, request.config.mirror = self.unique(), str(setting)
         answer = await self._caller.change(
             lambda c: c.topics.CreateTopic, request, topic_pb.CreateTopicResponse, repeatable=True
         )
-        if not answer.topic.config.mirror and not request.validate_only:
-            text = f"topic {request.name} was created, but not as a mirror: upgrade all nodes, and delete it"
-            raise PenstockError(Reason.UNSUPPORTED, text)
         return TargetTopic.of(answer.topic)
 
     async def set_mirror(self, topic: TargetTopic, setting: MirrorSetting | None) -> TargetTopic:
@@ -164,13 +150,9 @@ class MirrorTarget(BackupAdmin):
     ) -> pb.CopyAccessResponse:
         """Make the copies of a source's users and ACLs equal to these."""
         request = pb.CopyAccessRequest(users=users, acls=map(acl_message, acls), validate_only=validate_only)
-        try:
-            return await self._caller.change(
-                lambda c: MirrorServiceStub(c.channel).CopyAccess, request, pb.CopyAccessResponse, repeatable=True
-            )
-        except UnknownCallError:
-            text = "this cluster cannot take copies of users: upgrade its nodes to 0.21, or use --acls for --users"
-            raise UnknownCallError(Reason.UNSUPPORTED, text) from None
+        return await self._caller.change(
+            lambda c: MirrorServiceStub(c.channel).CopyAccess, request, pb.CopyAccessResponse, repeatable=True
+        )
 
     # ---- records
 

@@ -429,7 +429,7 @@ def tier_note(source: SourceTopic, selection: TopicSelection, *, can_tier: bool)
     """Return what the operator must know of a tiered topic whose copy cannot be tiered, or ""."""
     if can_tier or not wants_tier(source, selection):
         return ""
-    return "all its records stay on the disks here: a tiered copy needs nodes of 0.19 or later with a tier.location"
+    return "all its records stay on the disks here: a tiered copy needs nodes with a tier.location"
 
 
 def resets_for(config: pb.TopicConfig, present: TargetTopic, lifted: Collection[str] = ()) -> Iterator[str]:
@@ -440,8 +440,6 @@ def resets_for(config: pb.TopicConfig, present: TargetTopic, lifted: Collection[
     unwanted = {*lifted, *(["remote_storage"] if _is_against_tier(config) else [])}
     of_tiers = set(_OF_TIERS) - (unwanted if present.config.remote_storage else set())
     not_reset = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, of_tiers)
-    # Older nodes do not know this setting, so it is reset only if the topic has it.
-    not_reset |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in not_reset)
     # An entry "KEY=VALUE" of `explicit` is reset by the name "KEY=".
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)

@@ -7,8 +7,7 @@ of them never switches.
 Every call carries the cluster's identity. It also carries a node id only if no other node could answer it. So the
 metadata can be read at any address, even if the client is wrong about which node has that address.
 
-Two values stand in for a cluster's UUID. The client sends ASKING while it knows none. UPGRADED is for a cluster founded
-before version 0.8 that has no UUID yet, and is also the prefix of the one that it will get.
+The client sends ASKING in place of the cluster's UUID while it knows none.
 """
 
 import asyncio
@@ -33,7 +32,6 @@ from penstock.protocol.addressee import (
     OTHER_CLUSTER,
     OTHER_NODE,
     SUCCESSOR,
-    UPGRADED,
     WENT_BACK,
     WRONG_ADDRESSEE,
     other_cluster,
@@ -101,7 +99,7 @@ class ClusterIdentityGuard:
         self.address_of = address_of
         self.cluster_id = ""
         self.cluster_uuid = ""
-        """The cluster's UUID. It is empty, complete, or only the prefix UPGRADED (a cluster founded before 0.8)."""
+        """The cluster's UUID, or empty while it is not known."""
         self.addresses: tuple[str, ...] = ()
         """The addresses of the cluster's nodes, in the last metadata."""
         self.named: CallMetadata = ((CLUSTER_UUID_KEY, ASKING),)
@@ -124,24 +122,17 @@ class ClusterIdentityGuard:
         return bool(self._strangers)
 
     def learn(self, cluster_id: str, cluster_uuid: str) -> bool:
-        """Learn the cluster's identity from metadata. Return False if it is, or may be, another cluster.
-
-        Metadata without a UUID comes from a cluster that was founded before 0.8. Such a cluster gets a UUID only when
-        all its nodes can report it. From then on, a node that reports none belongs to another cluster, or lags behind.
-        """
-        reported, known = cluster_uuid or UPGRADED, self.cluster_uuid
-        is_same = reported.startswith(known) if known in {"", UPGRADED} else reported == known
-        if not is_same or self.cluster_id not in {"", cluster_id}:
+        """Learn the cluster's identity from metadata. Return False if it is, or may be, another cluster."""
+        if self.cluster_uuid not in {"", cluster_uuid} or self.cluster_id not in {"", cluster_id}:
             return False
-        self.cluster_id, self.cluster_uuid = cluster_id, reported
-        self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, reported))
+        self.cluster_id, self.cluster_uuid = cluster_id, cluster_uuid
+        self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, cluster_uuid or ASKING))
         return True
 
     def may_be(self, other: "ClusterIdentityGuard") -> bool:
         """Return False if the two clients are known to have different clusters."""
-        shorter, longer = sorted((self.cluster_uuid, other.cluster_uuid), key=len)
-        is_same = longer.startswith(shorter) if shorter == UPGRADED else longer == shorter
-        return not shorter or (is_same and self.cluster_id == other.cluster_id)
+        is_same = (self.cluster_id, self.cluster_uuid) == (other.cluster_id, other.cluster_uuid)
+        return is_same or not (self.cluster_uuid and other.cluster_uuid)
 
     def has_answered(self) -> None:
         """Note that one of the cluster's nodes has answered, even if with an error."""
@@ -269,10 +260,7 @@ class ClusterBoundChannel:
             await self._idle.wait()
 
     def check_cluster(self, metadata: ClusterMetadata) -> None:
-        """Learn the cluster's identity from metadata. Raises UnavailableError if it is another cluster.
-
-        This check is needed because nodes before 0.8 also serve calls that are meant for another cluster.
-        """
+        """Learn the cluster's identity from metadata. Raises UnavailableError if it is another cluster."""
         self._learn(metadata.cluster_id, metadata.cluster_uuid)
         address_of = self._cluster.address_of
         self._cluster.addresses = tuple(address_of(one.node_id, one.host, one.port) for one in metadata.brokers)
@@ -295,7 +283,7 @@ class ClusterBoundChannel:
     async def _unary(
         self, method: str, invoke: Any, request: Any, *, node_id: int | None = None, **options: Any
     ) -> Any:
-        needs_identity = self._cluster.cluster_uuid in {"", UPGRADED}
+        needs_identity = not self._cluster.cluster_uuid
         # gRPC computes deadlines from time.time. If the program has changed that, the client times the call itself.
         timeout_s = options.pop("timeout", None) if clock.is_set() else None
         call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
@@ -321,8 +309,7 @@ class ClusterBoundChannel:
             trailers.get(CLUSTER_ID_KEY, b"").decode(errors="replace"),
             trailers.get(CLUSTER_UUID_KEY),
         )
-        # A bare UPGRADED is no contradiction: the client may have learned the whole UUID during the call.
-        if cluster_uuid and not (cluster_uuid == UPGRADED and self._cluster.cluster_uuid.startswith(UPGRADED)):
+        if cluster_uuid:
             self._learn(cluster_id, cluster_uuid)
 
     def _stream(self, method: str, invoke: Any, *request: Any, **options: Any) -> Any:

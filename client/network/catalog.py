@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.advertised import AdvertisedBroker, NodeAddressOf, as_advertised, only_one_address
-from penstock.protocol.lineage import TopicLineage
+from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
 
 NO_LEADER = -1
@@ -37,8 +37,7 @@ class CachedTopicMetadata(NamedTuple):
     """The leader replaces the records' timestamps with the time of the append."""
     compacted: bool = False
     """Every record must have a key."""
-    lineage: TopicLineage | None = None
-    """None if the node's version knows no lineages."""
+    lineage: TopicLineage = NO_LINEAGE
     delete_retention_ms: int = 0
     lacking_replicas: frozenset[int] = frozenset()
     """The partitions that refuse writes, because they have too few in-sync replicas."""
@@ -219,7 +218,7 @@ class MetadataCatalog:
             topic.config.max_batch_bytes,
             topic.config.timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND,
             topic.config.cleanup_policy in _COMPACTING,
-            TopicLineage.parse(topic.lineage) if topic.HasField("lineage") else None,
+            TopicLineage.parse(topic.lineage),
             topic.config.delete_retention_time.ToMilliseconds(),
             frozenset(p.partition for p in topic.partitions if len(p.isr) < topic.config.min_insync_replicas),
         )

@@ -118,7 +118,6 @@ STUCK_MS = 1_000
 """When a batch has no answer for this long, the metadata is refreshed from another broker."""
 Done: TypeAlias = BatchSendResult[PendingBatch, pb.BatchAppended | pb.RequestResults | None]
 _MOVED = frozenset({Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH})
-_UNREADABLE = frozenset({Reason.INVALID_BATCH, Reason.CORRUPT_BATCH})
 _GONE = frozenset({Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION})
 
 
@@ -397,8 +396,6 @@ class BatchDispatcher:
             return
         error = with_name(error_of(result.error), lane.topic_id, lane.topic)
         metadata = self._session.metadata
-        if error.reason in _UNREADABLE and any(flight.batch.requests for flight in lane.window.flights):
-            error.add_note("Records with a request_id need nodes of version 0.19 or later.")
         if error.reason in _MOVED:
             metadata.learn_leader(lane.topic_id, lane.partition, error.metadata)
         elif error.reason in _GONE and metadata.catalog.topic_of(lane.topic_id) is not None:

@@ -56,8 +56,6 @@ UNANSWERED_GRACE_MS = 2_000
 IN_LINE_MS = 2_000
 """For this long after a busy server has reported a request as queued, that explains why answers are late."""
 _LIMITED = "the limit %s of this user or client slows it down: `penstock quota list` shows its value"
-_SOME_QUOTA = "producer_byte_rate or request_percentage"
-"""The text for a quota whose name is unknown, because older nodes do not report it."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -109,7 +107,7 @@ def last_read(error: PenstockError, *, was_served: bool) -> int | None:
     numbers.
     """
     if "stream" in error.metadata:  # the leader had accepted the stream, and ended it later
-        number = error.metadata.get("last_batch", "")  # older nodes do not say it
+        number = error.metadata.get("last_batch", "")
         return int(number) if number.isdecimal() else NOTHING_READ if number == "none" else None
     # A stream that was refused at its start had nothing read. OVERLOADED does not prove such a refusal, because gRPC
     # also reports an oversized message that way.
@@ -181,7 +179,7 @@ class LeaderProduceStream:
         """The number of unanswered attempts in the last request."""
         self._reads_on_ms = -math.inf
         """The time until which the server does not read, because this client exceeds a quota."""
-        self._quota = _SOME_QUOTA
+        self._quota = ""
         self._heard_ms = -math.inf
         """When the server last sent anything. A busy server keeps doing so while requests are queued."""
         self._in_line_ms = -math.inf
@@ -324,7 +322,7 @@ class LeaderProduceStream:
             if response.queue_time_ms or response.throttle_time_ms or not response.results:
                 self._owner.told_to_wait(self.address, max(response.queue_time_ms, response.throttle_time_ms))
             if response.throttle_time_ms:
-                self._quota = response.quota or _SOME_QUOTA
+                self._quota = response.quota
                 if self._reads_on_ms == -math.inf:  # warn only once: a producer may be throttled all the time
                     _LOG.warning(_LIMITED, self._quota)
                 self._reads_on_ms = self._clock.monotonic_ms() + response.throttle_time_ms

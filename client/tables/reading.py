@@ -163,7 +163,7 @@ def _pieces(
                 if scan.ends.may_lack_tombstones and scans_left:
                     continue
                 scan.check_compaction()
-            lineage, numbers, offsets = scan.topic.lineage or NO_LINEAGE, count(), scan.starts
+            lineage, numbers, offsets = scan.topic.lineage, count(), scan.starts
             for records, after in chunks:
                 if not records and builder.is_blank:
                     _learn_columns(builder, bootstrap, topic, config)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from penstock.client.checks import invalid
 from penstock.client.errors import OffsetOutOfRangeError
 from penstock.client.records import CommitPoint
-from penstock.protocol.lineage import MAX_ANCESTORS, NO_LINEAGE, LineageGap, TopicAncestor, TopicLineage
+from penstock.protocol.lineage import MAX_ANCESTORS, LineageGap, TopicAncestor, TopicLineage
 from penstock.protocol.reasons import Reason
 
 _LOG = logging.getLogger("penstock.client")
@@ -60,8 +60,7 @@ class ScannedTopic:
     name: str
     topic_id: bytes
     partitions: int
-    lineage: TopicLineage | None
-    """None if the nodes are too old to tell a restored topic from one that was created anew."""
+    lineage: TopicLineage
 
     def saved(
         self, offsets: Mapping[int, CommitPoint], since: Mapping[int, CommitPoint] | None = None
@@ -96,9 +95,6 @@ class ScannedTopic:
         for number, point in offsets.items():
             reached = _reached(point)
             if self.is_source_of(point):
-                points[number] = point
-            elif self.lineage is None:
-                _LOG.warning("%s-%d: the offset is of another topic, and may skip records", self.name, number)
                 points[number] = point
             elif number < self.partitions:  # the other topic may have got partitions after this one took over
                 points[number] = CommitPoint(self._shared(number, point.offset, reached))
@@ -148,7 +144,7 @@ class ScannedTopic:
 
     @property
     def _ancestors(self) -> tuple[TopicAncestor, ...]:
-        return (self.lineage or NO_LINEAGE).ancestors
+        return self.lineage.ancestors
 
 
 def names_its_topic(point: CommitPoint) -> bool:

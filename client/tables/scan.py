@@ -35,6 +35,7 @@ from penstock.client.schemas.registry import SchemaRegistryClient
 from penstock.client.tables.frontier import Frontier, PartitionProgress, TimeMark, marked, unmarked
 from penstock.client.tables.options import Bootstrap, ParsedBound, TableConfig
 from penstock.client.tables.saved_offsets import ScannedTopic, names_its_topic
+from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.reasons import Reason
 
 Offsets: TypeAlias = dict[int, CommitPoint]
@@ -116,7 +117,7 @@ class _ScanConsumer(Consumer):
 
     def has_been_promoted(self, topic: ScannedTopic) -> bool:
         """Return whether a topic that was described as mirrored has another lineage by now."""
-        if topic.lineage is None or topic.lineage.is_final:
+        if topic.lineage.is_final:
             return False
         self._run(self._runtime.session.metadata.refresh(self.config.request_timeout_ms, at_controller=True))
         return self.described(topic.name).lineage != topic.lineage
@@ -196,7 +197,7 @@ class TopicScan:
 
     def __init__(self, bootstrap: Bootstrap, topic: str, config: TableConfig, *, may_leave_rest: bool = False) -> None:
         """With `may_leave_rest`, a scan from offsets ends at an open transaction: the caller continues from there."""
-        self.topic = ScannedTopic(topic, b"", 0, None)
+        self.topic = ScannedTopic(topic, b"", 0, NO_LINEAGE)
         self.starts: Offsets = {}
         self.ends: EndOffsetTracker
         """The ends of the partitions that have something to read, once the scan is open."""

@@ -16,7 +16,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage, AclInfo, ScramCredential, UserInfo, acl_record, scram_of
 from penstock.raft.metadata.apply_prefix_quotas import with_change
-from penstock.raft.metadata.command import ACCESS_LEVEL, PREFIX_QUOTA_LEVEL, CommandRefused, check_level
+from penstock.raft.metadata.command import CommandRefused
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.quotas import entity_of
 from penstock.raft.metadata.view import MetadataCache
@@ -118,25 +118,20 @@ class AccessChangeSubmitter:
         await self._submit(controller_pb2.AlterAccessRequest(quotas=quotas), timeout_s)
 
     async def alter_prefix_quota(self, change: metadata.AlterPrefixQuota, timeout_s: float) -> None:
-        """Set and remove limits of a prefix. A change without effect does not raise the feature level."""
-        if self.check_prefix_quota(change):
-            note_prefix_quota(change, self._view.image)
-            await self._submit(controller_pb2.AlterAccessRequest(prefix_quota=change), timeout_s)
+        """Set and remove limits of a prefix."""
+        self.check_prefix_quota(change)
+        note_prefix_quota(change, self._view.image)
+        await self._submit(controller_pb2.AlterAccessRequest(prefix_quota=change), timeout_s)
 
-    def check_prefix_quota(self, change: metadata.AlterPrefixQuota) -> bool:
-        """Refuse a change that cannot be made. Return whether it may have an effect."""
-        image = self._view.image
+    def check_prefix_quota(self, change: metadata.AlterPrefixQuota) -> None:
+        """Refuse a change that cannot be made."""
         try:
-            with_change(image.prefix_quotas, change)
+            with_change(self._view.image.prefix_quotas, change)
         except CommandRefused as refused:
             raise PenstockError(_REASONS[refused.refusal], refused.detail) from None
-        if change.put:
-            check_level(image, PREFIX_QUOTA_LEVEL)
-        return bool(change.put) or image.feature_level >= PREFIX_QUOTA_LEVEL
 
     async def _submit(self, request: controller_pb2.AlterAccessRequest, timeout_s: float) -> bool:
         """Submit a change. Return False if it conflicts with the existing users or ACLs."""
-        check_level(self._view.image, ACCESS_LEVEL)
         if (lease := LEASE.get()) is not None:
             lease.release()  # the change may take its own caller's rights
         loop = asyncio.get_running_loop()

@@ -78,8 +78,8 @@ class MetadataPropagationWaiter:
 async def _has_applied(channel: grpc.aio.Channel, request: pb.AwaitAppliedRequest) -> bool:
     try:
         await services.AppliedServiceStub(channel).AwaitApplied(request, timeout=ATTEMPT_S)
-    except grpc.aio.AioRpcError as error:
-        return error.code() is grpc.StatusCode.UNIMPLEMENTED  # a node of an older version cannot say
+    except grpc.aio.AioRpcError:
+        return False
     return True
 
 

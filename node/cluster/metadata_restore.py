@@ -12,11 +12,8 @@ from google.protobuf.message import DecodeError
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.access_changes import note_prefix_quota, note_quotas
-from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.apply_cluster import MAX_BLOCK
-from penstock.raft.metadata.command import COUNTER_LEVEL, all_support
 from penstock.raft.metadata.recreation import fitted, refusals, with_one_counter
 from penstock.raft.metadata.view import MetadataCache
 
@@ -94,7 +91,8 @@ class MetadataRestorer:
     async def _submit(self, command: metadata.MetadataCommand, timeout_s: float) -> bool:
         """Submit a command. Return False if it was not applied because it was made for outdated metadata."""
         if command.HasField("allocate_producer_ids"):
-            await self._skip_producer_ids(command.allocate_producer_ids, timeout_s)
+            counter = command.allocate_producer_ids
+            await self._controller.skip_producer_ids(counter.at_least, counter.origins, timeout_s)
             return True
         answer = await self._change(command, timeout_s)
         await self._view.wait_for(answer.metadata_version, timeout_s)
@@ -104,15 +102,6 @@ class MetadataRestorer:
         if refusal not in {metadata.REFUSAL_UNSPECIFIED, metadata.REFUSAL_STALE}:
             raise _refused(answer.result.detail)
         return refusal == metadata.REFUSAL_UNSPECIFIED
-
-    async def _skip_producer_ids(self, counter: metadata.AllocateProducerIds, timeout_s: float) -> None:
-        image = self._view.image
-        if all_support(image, COUNTER_LEVEL):
-            await self._controller.skip_producer_ids(counter.at_least, counter.origins, timeout_s)
-            return
-        # Older controllers only add. Beyond one block, the clusters' bases keep their ids apart (ADR 66).
-        for left in range(min(counter.at_least - image.next_producer_id, MAX_BLOCK), 0, -MAX_PRODUCER_IDS):
-            await self._controller.allocate_producer_ids(min(left, MAX_PRODUCER_IDS), timeout_s)
 
     async def _change(
         self, command: metadata.MetadataCommand, timeout_s: float

@@ -8,7 +8,6 @@ import uuid
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.controller.registrations import rehearse, retirement, voter_change
-from penstock.node.cluster.controller.restarts import older_nodes
 from penstock.node.cluster.controller.topics import check_request_id
 from penstock.node.cluster.downtime_checks import (
     NO_FAULTS,
@@ -21,7 +20,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.health import NOTHING_KNOWN
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
-from penstock.raft.metadata.command import REMOVAL_LEVEL, VOTERS_LEVEL, check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import cluster_service_pb2 as v1
 
@@ -106,17 +104,11 @@ async def reserve_downtime(
     try:
         answer = await client.reserve_restart(request, timeout_s)
     except PenstockError as error:
-        if error.reason is Reason.UNSUPPORTED:
-            return v1.CheckDowntimeResponse(caveat="nothing is reserved, because the controller has an older version")
         return v1.CheckDowntimeResponse(objections=[f"the controller has not confirmed a reservation: {error}"])
-    older = older_nodes(image)
     return v1.CheckDowntimeResponse(
         objections=answer.objections,
         reserved_ms=answer.reserved_ms,
         metadata_version=answer.metadata_version,
-        caveat=f"nodes {older} have an older version, and ignore the reservation"
-        if older and answer.reserved_ms
-        else "",
     )
 
 
@@ -126,8 +118,6 @@ async def retire(
     """Drain or unregister a node. Return the metadata version that has the change. Raises INVALID_ARGUMENT."""
     controller_request = controller.RetireNodeRequest(node_id=request.node_id, unregister=request.unregister)
     if request.validate_only:
-        if request.unregister:
-            check_level(image, REMOVAL_LEVEL)
         rehearse(image, retirement(image, controller_request))
         return image.version
     return (await client.retire_node(controller_request, timeout_s)).metadata_version
@@ -139,7 +129,6 @@ async def change_voters(
     """Begin to make a node a voter, or an observer. Return the change's metadata version. Raises INVALID_ARGUMENT."""
     controller_request = controller.ChangeVotersRequest(node_id=request.node_id, voter=request.voter)
     if request.validate_only:
-        check_level(image, VOTERS_LEVEL)
         rehearse(image, voter_change(controller_request))
         return image.version
     return (await client.change_voters(controller_request, timeout_s)).metadata_version

@@ -15,11 +15,9 @@ from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_partitions import reassign_partitions
-from penstock.raft.metadata.command import REASSIGNMENT_LEVEL, all_support, check_level
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.isr import is_live
-from penstock.raft.metadata.topic_rules import RULES_LEVEL, replication_factor, with_replication_factor
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 
@@ -116,34 +114,18 @@ async def reassign(
 ) -> PartitionChangeResults:
     """Begin or cancel reassignments (KIP-455). `image`: this node's latest one.
 
-    Raises INVALID_ARGUMENT for too many partitions, UNSUPPORTED while a node of an older version is in the cluster, and
-    the errors of ControllerClient.reassign_partitions.
+    Raises INVALID_ARGUMENT for too many partitions, and the errors of ControllerClient.reassign_partitions.
     """
     check_count(len(asked))
     errors = [problem(image, one) for one in asked]
     valid = [one for one, error in zip(asked, errors, strict=True) if error is None]
     if validate_only:
-        check_level(image, REASSIGNMENT_LEVEL)
         return _merged(errors, _move_errors(valid, rehearse(image, valid)), image.version)
     if not valid:
         return PartitionChangeResults(errors, image.version)
-    if image.feature_level < RULES_LEVEL and all_support(image, RULES_LEVEL) and _raises_a_minimum(image, valid):
-        await client.require_level(RULES_LEVEL, timeout_s)
     request = controller.ReassignPartitionsRequest(targets=targets(valid))
     response = await client.reassign_partitions(request, timeout_s)
     return _merged(errors, _move_errors(valid, response.changes), response.metadata_version)
-
-
-def _raises_a_minimum(image: MetadataImage, asked: Sequence[v1.PartitionReassignment]) -> bool:
-    """Return whether a topic is to get so many replicas that its default min_insync_replicas rises."""
-    for topic_id, factor in {(one.topic_id, len(one.replicas)) for one in asked}:
-        topic = image.topics.get(topic_id)
-        if (
-            topic
-            and with_replication_factor(topic.config, replication_factor(topic.partitions), factor) != topic.config
-        ):
-            return True
-    return False
 
 
 async def elect_preferred_leaders(

@@ -127,9 +127,7 @@ class GrpcServers:
             self._check_not_stopping,
             node.compact_store,
             # Returns why this node must not go down for the compaction now.
-            lambda: parts.membership.controller.restarts.objections(
-                [node_id], renew=True, controller=parts.cluster.raft.leader
-            ),
+            lambda: parts.membership.controller.restarts.objections([node_id], renew=True),
         )
         return ClusterService(
             node_id,

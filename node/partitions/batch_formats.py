@@ -1,48 +1,19 @@
 """Converts batches between Kafka's format and Penstock's, for readers that know only one of them.
 
-A log may hold both formats. This module also decides when a cluster may begin to store Kafka's.
+A log may hold both formats.
 """
 
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.kafka_batch import is_kafka, kafka_prefix
 from penstock.protocol.payload import Conversion, to_kafka, to_record_batch
 from penstock.protocol.transcoding import PIECE_RECORDS
-from penstock.raft.metadata.command import KAFKA_LEVEL, check_level
-from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import LogBatch, PartitionKey
 from penstock.storage.types import APPEND_TIME
-
-# ---- Whether a leader may append Kafka's batches: only when every node of the cluster knows them.
-
-
-class FeatureLevelClient(Protocol):
-    """The part of ControllerClient that raises the feature level."""
-
-    async def require_level(self, feature_level: int, timeout_s: float) -> int:
-        """Raise the cluster's feature level if it is lower."""
-        ...
-
-
-def takes_kafka_batches(image: MetadataImage) -> bool:
-    """Whether the cluster takes Kafka's batches already."""
-    return image.feature_level >= KAFKA_LEVEL
-
-
-async def allow_kafka_batches(image: MetadataImage, controller: FeatureLevelClient, timeout_s: float) -> None:
-    """Raise the cluster's feature level, if necessary, so that it takes Kafka's batches. Call it before the first.
-
-    Raises UNSUPPORTED while a node is too old, and the errors of a ControllerClient.
-    """
-    if not takes_kafka_batches(image):
-        check_level(image, KAFKA_LEVEL)
-        await controller.require_level(KAFKA_LEVEL, timeout_s)
-
 
 # ---- Batches in the other form, for readers that know only one: Kafka's clients, and released gRPC clients.
 #

@@ -20,8 +20,6 @@ from penstock.v1.cluster_service_pb2 import GetBrokerUsageResponse
 
 TIMEOUT_S = 2.0
 """How long a console page waits for a frozen node."""
-FIGURES_LEVEL = 16
-"""The feature level that has this service. Older nodes are not asked: a missing method would close the channel."""
 
 FiguresOrError = pb.GetFiguresResponse | PenstockError
 
@@ -39,7 +37,7 @@ class FiguresService(services.FiguresServiceServicer):
         return self._own(request)
 
     async def of_nodes(self, node_ids: Collection[int], request: pb.GetFiguresRequest) -> dict[int, FiguresOrError]:
-        """Ask these nodes concurrently. A node of an older version yields the error UNSUPPORTED."""
+        """Ask these nodes concurrently."""
         answers = await asyncio.gather(*(self._ask(node_id, request) for node_id in node_ids))
         return dict(zip(node_ids, answers, strict=True))
 
@@ -53,8 +51,6 @@ class FiguresService(services.FiguresServiceServicer):
         node = parts.cluster.view.image.nodes.get(node_id)
         if node is not None and node.fenced and node_id not in parts.membership.links.table.running(monotonic_ms()):
             return PenstockError(Reason.NOT_SERVING, f"node {node_id} is down")
-        if node is not None and node.supported_level < FIGURES_LEVEL:
-            return PenstockError(Reason.UNSUPPORTED, f"the version of node {node_id} has no figures")
         try:
             return await parts.cluster.readers_forwarder.call(
                 Owner(node_id, "a node"), send, loop_s() + TIMEOUT_S, Effect.NONE

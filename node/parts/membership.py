@@ -62,6 +62,7 @@ class MembershipSubsystem(Subsystem):
             store_state=lambda: STORE_STATES[storage.store.room.state],
         )
         self.session.has_reserve = lambda: storage.store.room.has_reserve
+        self.session.on_fatal.append(node.fatal)
         self.session.on_change.append(self._log_session)
         self.session.on_accepted += [storage.on_registered, lambda _: self._reset_reported_state()]
         self.session.on_cluster_time.append(node.clock_trust.on_cluster_time)

@@ -116,12 +116,7 @@ class TransactionCalls:
         if node_id == NO_LEADER:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the producer id has no coordinator now; try again")
         request = transactions_pb2.FindOwnerRequest(producer_id=producer_id)
-        try:
-            response = await self.read(Owner(node_id, "the coordinator"), "FindOwner", request, OWNER_TIMEOUT_S)
-        except PenstockError as error:
-            if error.reason is Reason.UNSUPPORTED:  # a node of an older version cannot say
-                return NOBODY
-            raise
+        response = await self.read(Owner(node_id, "the coordinator"), "FindOwner", request, OWNER_TIMEOUT_S)
         return str(response.transactional_id)
 
     async def read(self, owner: Owner, method: str, request: Message, timeout_s: float) -> Any:

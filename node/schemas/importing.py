@@ -7,7 +7,7 @@ the source has used its number again. Modes and compatibility do not restrict an
 schemas, and records name them. For the same reason a text that this registry cannot parse is stored as it is. Every
 step may be repeated, also by two mirrors at once. Rule 67 is in docs/internals/replication-rules.md.
 
-A "level" is a compatibility level, except in `check_level`, which checks that all nodes support mirrors.
+A "level" is a compatibility level.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from penstock.protocol.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_IMPORTS, MAX_S
 from penstock.protocol.reasons import Reason
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata import apply_schemas
-from penstock.raft.metadata.command import FRAME_BYTES, MIRROR_LEVEL, CommandRefused, check_level
+from penstock.raft.metadata.command import FRAME_BYTES, CommandRefused
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.schemas import (
@@ -115,7 +115,6 @@ class SchemaImporter:
         """Import, or say what would happen. `timeout_s` is for each command."""
         _check_form(request)
         await self._registrar.catch_up()
-        check_level(self._registrar.image, MIRROR_LEVEL)
         change = metadata.SchemaMirrorChange(
             lock=request.lock,
             lock_again=request.lock_again,
@@ -145,7 +144,6 @@ class SchemaImporter:
     async def release(self, timeout_s: float) -> bool:
         """Unlock the registry, so that it assigns ids whatever a mirror does later. Return whether it was locked."""
         await self._registrar.catch_up()
-        check_level(self._registrar.image, MIRROR_LEVEL)
         was_locked = self._registrar.registry.locked
         await self._change(metadata.SchemaMirrorChange(release=True), timeout_s)
         return was_locked

@@ -42,7 +42,6 @@ from penstock.protocol.limits import MAX_SCHEMA_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.machine import MAX_COMMAND_BYTES
-from penstock.raft.metadata.command import SCHEMA_LEVEL, check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectVersionInfo, is_same_content
 from penstock.raft.metadata.view import MetadataCache
@@ -358,7 +357,6 @@ class SchemaRegistrar:
         self, request: controller_pb2.AlterSchemasRequest, timeout_s: float
     ) -> metadata.MetadataResult | None:
         """Submit a change and wait until this node has applied it. None: it was decided on outdated metadata."""
-        check_level(self._view.image, SCHEMA_LEVEL)
         response = await self._controller.alter_schemas(request, timeout_s)
         with contextlib.suppress(TimeoutError):
             await self._view.wait_for(response.metadata_version, timeout_s)

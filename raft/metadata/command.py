@@ -19,6 +19,9 @@ from penstock.v1 import common_pb2 as common
 SUPPORTED_LEVEL = 24
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
+OLDEST_LEVEL = 23
+"""Lowest feature level at which a node serves. The levels below it matter only for replaying stored commands."""
+
 REASSIGNMENT_LEVEL = 2
 """First feature level with reassignments of partitions."""
 
@@ -28,12 +31,9 @@ COMPACTION_LEVEL = 3
 GROUP_LEVEL = 4
 """First feature level with consumer groups."""
 
-TRANSACTION_LEVEL = 5
-"""First feature level with transactions. It has no command of its own: the creation of __transactions needs it, so that
-every node of the cluster can read transaction markers."""
 
 KAFKA_LEVEL = 6
-"""First feature level with Kafka's batches. It has no command: a leader asks for it before it appends the first one."""
+"""First feature level with Kafka's batches. It has no command."""
 
 SCHEMA_LEVEL = 7
 """First feature level with the schema registry."""
@@ -54,16 +54,14 @@ EXPLICIT_LEVEL = 10
 """First feature level at which a cluster remembers which topic settings were explicitly set to their defaults."""
 
 UUID_LEVEL = 11
-"""First feature level at which a cluster has a UUID. The controller raises the level to it as soon as it can."""
+"""First feature level at which a cluster has a UUID."""
 
 NO_CLEANUP_LEVEL = 12
 """First feature level with the cleanup policy NONE."""
 
-ASSIGNMENT_LEVEL = 12
-"""First feature level at which controllers obey the replicas that a client names for new partitions. No command."""
 
 MACHINE_LEVEL = 12
-"""First feature level at which a cluster stores each node's machine (host). A node that names one raises the level."""
+"""First feature level at which a cluster stores each node's machine (host)."""
 
 QUEUE_LEVEL = 13
 """First feature level with queues, and with the internal topic __queues."""
@@ -75,7 +73,7 @@ FINISHED_LEVEL = 15
 """First feature level at which a topic can delete the records that its queues have finished."""
 
 LISTENERS_LEVEL = 16
-"""First feature level at which a cluster keeps its nodes' named listeners. A node that has one raises the level."""
+"""First feature level at which a cluster keeps its nodes' named listeners."""
 
 THROTTLE_LEVEL = 16
 """First feature level with a cluster-wide throttle for copying partitions to new replicas."""
@@ -86,8 +84,6 @@ RESTART_LEVEL = 16
 TIER_LEVEL = 17
 """First feature level with tiered topics."""
 
-MULTIPLEXED_LEVEL = 18
-"""Nodes that support this level take forwarded calls of Publish on a stream, whatever the level of their cluster."""
 
 LINEAGE_LEVEL = 19
 """First feature level at which a topic remembers the topics that it continues."""
@@ -103,17 +99,14 @@ CATALOG_LEVEL = 20
 of topics that are being restored."""
 
 BACKUP_REPORT_LEVEL = 21
-"""First feature level with a report for each location of backups. Only a backup service raises the level to it."""
+"""First feature level with a report for each location of backups."""
 
-OWN_ASSIGNOR_LEVEL = 21
-"""First feature level whose nodes let Kafka's members assign although they name one of our assignors. It has no
-command."""
 
 PREFIX_QUOTA_LEVEL = 22
 """First feature level with quotas for prefixes of names."""
 
 RESERVE_LEVEL = 22
-"""First feature level at which full nodes stay in the ISRs that need them. A full node with a reserve raises it."""
+"""First feature level at which full nodes stay in the ISRs that need them."""
 
 PRIORITY_LEVEL = 23
 """First feature level at which a queue can prefer some of its topics."""

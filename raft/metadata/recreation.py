@@ -16,7 +16,7 @@ from penstock.protocol.compression import compress
 from penstock.protocol.prefix_quotas import overlapping_prefix
 from penstock.raft.metadata.access import UserInfo, acl_record
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
-from penstock.raft.metadata.command import PREFIX_QUOTA_LEVEL, SUPPORTED_LEVEL, all_support, encode
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.history import clusters_of, with_origins
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.quotas import entity_of, entity_record, order_of
@@ -238,11 +238,6 @@ def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: Metada
     )
 
 
-def supports_prefix_quotas(image: MetadataImage) -> bool:
-    """Return whether the cluster has the feature level for quotas of prefixes, or can be raised to it."""
-    return all_support(image, PREFIX_QUOTA_LEVEL)
-
-
 def _fit_prefix_quota(quota: pb.AlterPrefixQuota, image: MetadataImage) -> FilteredRestoreCommand:
     prefix = quota.prefix
     if (existing := image.prefix_quotas.get(prefix)) is not None:
@@ -250,8 +245,6 @@ def _fit_prefix_quota(quota: pb.AlterPrefixQuota, image: MetadataImage) -> Filte
         return FilteredRestoreCommand(None, () if is_same else (f"quota of prefix {prefix!r}",))
     if other := overlapping_prefix(prefix, image.prefix_quotas):
         return FilteredRestoreCommand(None, (f"quota of prefix {other!r}, which keeps out the overlapping {prefix!r}",))
-    if not supports_prefix_quotas(image):
-        return FilteredRestoreCommand(None, (f"an older node, which keeps out the quota of prefix {prefix!r}",))
     return FilteredRestoreCommand(
         pb.MetadataCommand(alter_prefix_quota=pb.AlterPrefixQuota(prefix=prefix, put=quota.put))
     )

@@ -17,7 +17,6 @@ from penstock.client.consumer.cursor import NO_EPOCH
 from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
 from penstock.client.errors import RequestTimeoutError, UnavailableError, is_retriable, is_unknown
 from penstock.client.network.connection import BrokerConnection
-from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import by_leader, list_offsets, refresh_leaders
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
@@ -284,7 +283,7 @@ class BackupAdmin(Admin):
         return answer.entries
 
     async def latest_metadata(self) -> pb.ReadMetadataResponse:
-        """Return the entries with all that was committed before the call. Nodes up to version 0.18 may lag."""
+        """Return the entries with all that was committed before the call."""
         return await self._caller.read(
             lambda c: services.BackupServiceStub(c.channel).ReadMetadata,
             pb.ReadMetadataRequest(min_metadata_version=self._caller.version, is_latest=True),
@@ -351,19 +350,8 @@ class BackupAdmin(Admin):
         )
         await queues.submit_settings(self._caller, request)
 
-    async def takes_priorities(self, queue: str, *, exists: bool) -> bool:
-        """Return whether all nodes are new enough for a queue to have priorities. It changes nothing."""
-        try:
-            submit = self.alter_queue_copy if exists else self.create_queue_copy
-            await submit(queue, validate_only=True, include_priority_topics=True)
-        except PenstockError as error:
-            if error.reason is not Reason.UNSUPPORTED:
-                raise
-            return False
-        return True
-
     async def prefix_quotas(self) -> quota_pb.ListPrefixQuotasResponse:
-        """Return the quotas of prefixes with their origins. Raises UnknownCallError before version 0.21."""
+        """Return the quotas of prefixes with their origins."""
         return await quotas.read_prefix_quotas(self._caller)
 
     async def restore_queue_state(self, queue: str, page: queue_pb.QueueStatePage) -> None:
@@ -389,15 +377,12 @@ class BackupAdmin(Admin):
         return {partition: one.offset for partition, one in listed.items()}
 
     async def list_tiers(self, *, is_latest: bool = False) -> pb.ListTiersResponse:
-        """Return the tiers of all partitions. A cluster too old for tiers gives an empty response, without a UUID."""
-        try:
-            return await self._caller.read(
-                lambda c: services.BackupServiceStub(c.channel).ListTiers,
-                pb.ListTiersRequest(is_latest=is_latest, min_metadata_version=self._caller.version),
-                pb.ListTiersResponse,
-            )
-        except UnknownCallError:
-            return pb.ListTiersResponse()
+        """Return the tiers of all partitions."""
+        return await self._caller.read(
+            lambda c: services.BackupServiceStub(c.channel).ListTiers,
+            pb.ListTiersRequest(is_latest=is_latest, min_metadata_version=self._caller.version),
+            pb.ListTiersResponse,
+        )
 
     async def describe_tier(self, partition: TopicPartition, topic_id: bytes) -> pb.DescribeTierResponse:
         """Return what the partition's leader knows of its tier and its log."""
@@ -443,15 +428,12 @@ class BackupAdmin(Admin):
         )
 
     async def list_backup_reports(self) -> Sequence[pb.BackupReport]:
-        """Return the reports of all locations. A cluster that is too old for them has none."""
-        try:
-            answer = await self._caller.read(
-                lambda c: services.BackupServiceStub(c.channel).ListBackupReports,
-                pb.ListBackupReportsRequest(),
-                pb.ListBackupReportsResponse,
-            )
-        except UnknownCallError:
-            return ()
+        """Return the reports of all locations."""
+        answer = await self._caller.read(
+            lambda c: services.BackupServiceStub(c.channel).ListBackupReports,
+            pb.ListBackupReportsRequest(),
+            pb.ListBackupReportsResponse,
+        )
         return answer.reports
 
     async def unregister_location(self, location: str) -> None:

@@ -13,7 +13,6 @@ from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
 from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable
 from penstock.client.network.connection import BrokerConnection
-from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import ATTEMPT_TIMEOUT_MS, refresh_leaders
 from penstock.client.network.retry import Backoff, CallRetryPolicy
 from penstock.client.records import TopicPartition
@@ -21,10 +20,9 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_LOG_END_QUERIES
 from penstock.protocol.payload import check_payload
 from penstock.protocol.reasons import Reason
-from penstock.v1 import consumer_service_pb2 as consumer_pb
 from penstock.v1 import restore_point_service_pb2 as pb
 from penstock.v1 import transaction_service_pb2 as transaction_pb
-from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED, ISOLATION_READ_UNCOMMITTED
+from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
 from penstock.v1.restore_point_service_pb2_grpc import RestorePointServiceStub
 
 RENEWAL_MS = 4_000
@@ -141,26 +139,10 @@ class BackupLeaders:
         queries = [pb.LogEndQuery(topic_id=topic_id, partition=partition) for topic_id, partition in logs]
         request = pb.DescribeLogEndsRequest(queries=queries, lease_id=self._lease_id, ends_lease=ends_lease)
         try:
-            with suppress(UnknownCallError):
-                answer = await self.call(node_id, "DescribeLogEnds", request, pb.DescribeLogEndsResponse)
-                return dict(zip(logs, map(_end_of, answer.results), strict=True))
-            return await self._ask_older_node(node_id, logs)
+            answer = await self.call(node_id, "DescribeLogEnds", request, pb.DescribeLogEndsResponse)
+            return dict(zip(logs, map(_end_of, answer.results), strict=True))
         except PenstockError as error:
             return dict.fromkeys(logs, error)
-
-    async def _ask_older_node(self, node_id: int, logs: Sequence[LogId]) -> EndsOrErrors:
-        columns = []
-        for position, isolation in (
-            ("latest", ISOLATION_READ_UNCOMMITTED),
-            ("latest", ISOLATION_READ_COMMITTED),
-            ("earliest", ISOLATION_READ_COMMITTED),
-        ):
-            request = consumer_pb.ListOffsetsRequest(isolation=isolation)
-            for topic_id, partition in logs:
-                getattr(request.queries.add(topic_id=topic_id, partition=partition), position).SetInParent()
-            answer = await self._at(node_id, lambda c: c.consumer.ListOffsets, request, consumer_pb.ListOffsetsResponse)
-            columns.append(answer.results)
-        return dict(zip(logs, map(_older_end_of, *columns), strict=True))
 
     async def open_transactions(self) -> Sequence[transaction_pb.TransactionSummary]:
         """Return one page of the open transactions, from the coordinators that answer."""
@@ -242,12 +224,3 @@ def _end_of(result: pb.LogEndResult) -> LogEnd | PenstockError:
         dict(result.undecided),
         CompactionProgress(result.leader_epoch, result.compacted_below, result.tombstones_below),
     )
-
-
-def _older_end_of(*results: consumer_pb.OffsetResult) -> LogEnd | PenstockError:
-    for result in results:
-        if result.HasField("error"):
-            return error_of(result.error)
-    watermark, stable, start = (one.found.offset for one in results)
-    compaction = CompactionProgress(results[0].found.leader_epoch)
-    return LogEnd(start, max(start, stable), max(start, stable, watermark), compaction=compaction)

@@ -227,10 +227,6 @@ class BackupDestination:
             self.progress.notes += location.notes
         if location.has_gone_back:
             await self.hold_former("the cluster has gone back in time, and with it its tiers")
-        if not location.can_attach:
-            self.progress.note(
-                "a node cannot read this version's tiers, so no record leaves the disks until all are upgraded"
-            )
 
     def read_log(
         self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
@@ -249,8 +245,7 @@ class BackupDestination:
         """Return whether the nodes read a topic's old records from this repository."""
         if self.tiers is None:
             return False
-        may_be_tiered = self.tiers.can_attach or not topic.config.mirror
-        return (topic.config.remote_storage and may_be_tiered) or topic.topic_id in self.tiers.topic_ids
+        return topic.config.remote_storage or topic.topic_id in self.tiers.topic_ids
 
     async def commit(self, leaders: BackupLeaders, manifest: BackupManifest) -> BackupManifest:
         """Write and commit the catalog, and return the manifest that names it."""

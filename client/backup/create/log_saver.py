@@ -14,7 +14,6 @@ from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import LogChangedError, LogStartMovedError
 from penstock.client.backup.calls.leaders import BackupLeaders, has_retention, is_compacted
 from penstock.client.backup.create.progress import PacedLogReader
-from penstock.client.backup.create.restore_point import OLDER_NODES
 from penstock.client.backup.errors import UnsavedLogError
 from penstock.client.backup.formats.backup_format import (
     SEGMENTS,
@@ -149,13 +148,13 @@ class LogSaver:
                 if (why := await self._misfit(extent, saved, is_reused=is_reused)) == "":
                     if saved.log_start > extent.at.end:  # a group at the end must not be below the start
                         return PartitionBackup(extent.at.end, extent.at.end, ())
-                    return await self._read_on(extent, saved)
+                    return saved
             except LogChangedError as error:
                 has_moved = isinstance(error, LogStartMovedError)
             self.forget(extent)
             former, now = extent.at, await self._end_now(extent)
             attempts += not (has_moved and now.log_start > former.log_start)
-            if why := why or _loss_of_end(former, now):
+            if why := why or (_DIVERGED if now.high_watermark < former.end else ""):
                 lose(extent, why)
             else:
                 now = former._replace(log_start=now.log_start, compaction=now.compaction)
@@ -196,18 +195,6 @@ class LogSaver:
         ends = [(one.end, one.leader_epoch) for one in saved.segments[-1:]]
         ends += [(one.end, one.leader_epoch) for one in self._row(extent).entries[-1:]]
         return max(ends)[1] if ends else None
-
-    async def _read_on(self, extent: PartitionRange, saved: PartitionBackup) -> PartitionBackup:
-        """Catch up with a compacted log whose leader cannot say how far it has compacted, while the lag shrinks."""
-        behind = None
-        while extent.at.is_of_older_node and is_compacted(extent.topic) and saved.segments:
-            now = await self._end_now(extent, ends_lease=True)
-            if now.stable <= saved.end or (behind is not None and now.stable - saved.end >= behind):
-                break
-            behind, position = now.stable - saved.end, ResumePosition(saved.end, saved.segments[-1].leader_epoch)
-            segments = await self._read(replace(extent, at=now), position)
-            saved = PartitionBackup(saved.log_start, segments[-1].end, (*saved.segments, *segments))
-        return saved
 
     async def _read_log_to_end(self, extent: PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
         """Save a log up to its last stable offset, and then what belongs to this backup alone (rules 108, 109)."""
@@ -299,10 +286,3 @@ def _logs_of(topics: Iterable[TopicBackup]) -> dict[LogId, PartitionBackup]:
     return {
         LogId(bytes.fromhex(topic.topic_id), at): one for topic in topics for at, one in enumerate(topic.partitions)
     }
-
-
-def _loss_of_end(former: LogEnd, now: LogEnd) -> str:
-    """Return why a log can no longer be read up to its former end, or ""."""
-    if now.is_of_older_node and not former.is_of_older_node:
-        return OLDER_NODES
-    return _DIVERGED if now.high_watermark < former.end else ""

@@ -4,7 +4,7 @@ What cannot be read is saved as the former backup has it. Rules are numbered as 
 """
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -28,7 +28,6 @@ from penstock.client.backup.formats.backup_format import (
 from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.plans.queue_plan import saved_state, state_at_start
 from penstock.client.errors import UnknownGroupError, UnknownQueueError
-from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError
 from penstock.v1.queue_service_pb2 import QueueStatePage
@@ -95,8 +94,6 @@ class PositionSaver:
             # A queue that was listed with an error may read these topics too.
             wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
             await for_each(wanted, read, QUEUES_AT_ONCE)
-        except UnknownCallError:  # the cluster's version has no queues
-            return ()
         except PenstockError as error:
             self._attempt.miss("the state of queues", error)
             if (former := self._destination.former) is not None:
@@ -152,7 +149,7 @@ class PositionSaver:
 
     async def _newly_queued(self, topics: Sequence[TopicDescription]) -> list[LogId]:
         """Return the logs that a queue has begun to read since the queues were saved."""
-        with suppress(PenstockError if self._attempt.unread else UnknownCallError):
+        with suppress(PenstockError) if self._attempt.unread else nullcontext():
             saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
             listed = await self._cluster.list_queues()
             new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}

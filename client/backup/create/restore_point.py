@@ -11,7 +11,6 @@ from typing import NamedTuple
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.leaders import BackupLeaders, all_of, logs_of
 from penstock.client.backup.formats.log_end import LogEnd, LogId
-from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import restore_point_service_pb2 as pb
 
@@ -21,7 +20,6 @@ WAITS_MS = (0, 100, 500, 1_500, 3_000, 5_000)
 LOOK_MS = 200
 SHORT_TRANSACTION_MS = 2_000
 """Without a pause, the coordinators are asked about the transactions that have not ended after this time."""
-OLDER_NODES = "a node runs a version before 0.19"
 
 
 class NoRestorePointError(Exception):
@@ -56,20 +54,16 @@ class RestorePointFinder:
 
     async def find(self) -> BackupEnds:
         """Return the best ends that can be had."""
-        reason = OLDER_NODES
+        reason = ""
         for wait_ms in WAITS_MS:
             await self._clock.sleep_ms(wait_ms * self._leaders.session.rng.uniform(0.75, 1.25))
             await self._leaders.refresh()
             # Elections are awaited and connections are opened here, so that no commit waits for them.
-            ends = await self._leaders.ends(logs_of(self._topics()), unread=self._unread)
+            await self._leaders.ends(logs_of(self._topics()), unread=self._unread)
             if self._unread:
                 return await self._without_pause(f"{self._leaders.name_of(min(self._unread))} could not be read")
-            if any(one.is_of_older_node for one in ends.values()):
-                return await self._without_pause(OLDER_NODES)
             try:
                 return await self._attempt()
-            except UnknownCallError:
-                return await self._without_pause(OLDER_NODES)
             except (NoRestorePointError, PenstockError) as error:
                 reason = str(error)
         return await self._without_pause(reason)
@@ -131,8 +125,6 @@ class RestorePointFinder:
         for log, answer in (await self._leaders.ask(logs_of(topics))).items():
             if isinstance(answer, PenstockError):
                 raise answer
-            if answer.is_of_older_node:
-                raise NoRestorePointError(OLDER_NODES)
             ends[log] = answer
         return ends
 

@@ -35,7 +35,7 @@ async def save_restoring(run: LogRun, leaders: BackupLeaders, saved: Set[LogId])
         for one in leaders.topics.values()
         if one.config.restoring and ATTACHING not in one.config.restoring and run.is_tier(one)
     }
-    logs = [log for log in logs_of(topics.values()) if log not in saved and location.can_attach]
+    logs = [log for log in logs_of(topics.values()) if log not in saved]
     await for_each(logs, save, LOGS_AT_ONCE)
     is_latest = not logs or await leaders.refresh_to_latest() is None
     for log in logs:

@@ -20,29 +20,24 @@ class LogId(NamedTuple):
 
 
 class LogEnd(NamedTuple):
-    """A log at one instant, as in v1.LogEndResult. A node before version 0.19 tells only the first three fields."""
+    """A log at one instant, as in v1.LogEndResult."""
 
     log_start: int
     stable: int
     high_watermark: int
     last_epoch: int | None = None
-    undecided: Mapping[int, int] | None = None
+    undecided: Mapping[int, int] = {}
     compaction: CompactionProgress = CompactionProgress()
-
-    @property
-    def is_of_older_node(self) -> bool:
-        """Whether the leader cannot say which transactions are undecided, and how far it has compacted."""
-        return self.undecided is None
 
     @property
     def end(self) -> int:
         """The offset up to which the log is saved (rule 108)."""
-        return self.stable if self.is_of_older_node else self.high_watermark
+        return self.high_watermark
 
     def as_then(self, batch: StoredBatch) -> StoredBatch:
         """Return the batch, or an empty one if its transaction was undecided, even if it is committed now."""
         header = check_payload(batch.kafka_batch or batch.batch)
-        first = (self.undecided or {}).get(header.producer_id) if header.transactional else None
+        first = self.undecided.get(header.producer_id) if header.transactional else None
         if first is None or batch.base_offset < first:
             return batch
         return StoredBatch(

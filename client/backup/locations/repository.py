@@ -182,8 +182,6 @@ class BackupRepository:
 
         With `takes_over`, the cluster replaces another owner, whose backups from the last readable one on are held.
         """
-        if not cluster_uuid:
-            raise BackupError("the cluster tells no UUID yet: upgrade all its nodes, and try again")
         owner, notes = await self.owner(), []
         if not takes_over:
             self.check_owner(owner, cluster_uuid)

@@ -27,8 +27,6 @@ from penstock.v1 import access_service_pb2
 SubjectVersion: TypeAlias = tuple[str, int]
 RESERVED = "__reserved"
 """The subject of the placeholder with which the entries use up the ids of schemas that were deleted for good."""
-MAX_ADDED_PRODUCER_IDS = 1_000_000
-"""Nodes up to version 0.18 can only add to their count of producer ids, and are asked for at most this many."""
 _KINDS = {"allocate_producer_ids": PRODUCER_IDS, "alter_quotas": QUOTAS, "alter_acls": ACLS, "alter_users": USERS}
 
 
@@ -49,7 +47,7 @@ class MetadataEntries:
         blocks = [one.allocate_producer_ids for one in self.commands[PRODUCER_IDS]]
         self.producer_ids = sum(one.at_least or one.count for one in blocks)
         self.clusters = [uuid for one in blocks for uuid in one.origins]
-        """The UUID of the entries' cluster, and then its origins. Nodes up to version 0.18 name none."""
+        """The UUID of the entries' cluster, and then its origins. Backups up to version 0.18 name none."""
         registered = [one.register_schema for one in self.commands[SCHEMAS] if one.HasField("register_schema")]
         self.last_schema_id = max((one.schema_id for one in registered), default=0)
         self.schemas = {one.schema_id: one.schema for one in registered if one.subject != RESERVED}
@@ -64,11 +62,10 @@ def counter_commands(saved: MetadataEntries, present: MetadataEntries, *, marks:
 
     The command also makes the backup's clusters origins of this one. With `marks`, it is returned for that alone.
     """
-    count = min(saved.producer_ids - present.producer_ids, MAX_ADDED_PRODUCER_IDS)
     is_marked = set(saved.clusters or [UNKNOWN_ORIGIN]) <= set(present.clusters)
-    if count <= 0 and (is_marked or not marks):
+    if saved.producer_ids <= present.producer_ids and (is_marked or not marks):
         return []
-    block = pb.AllocateProducerIds(count=max(count, 1), at_least=max(saved.producer_ids, 1), origins=saved.clusters)
+    block = pb.AllocateProducerIds(at_least=max(saved.producer_ids, 1), origins=saved.clusters)
     return [pb.MetadataCommand(allocate_producer_ids=block)]
 
 

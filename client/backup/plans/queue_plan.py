@@ -5,7 +5,6 @@ job, the unfinished `jobs` below the cursor, and a `floor`, below which no job c
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
 
 from penstock.client.backup.formats.backup_format import BackupManifest, QueueBackup
 from penstock.client.backup.plans.restore_plan import TopicToRestore
@@ -43,14 +42,6 @@ def renamed_priorities(priorities: Mapping[str, int], new_names: Mapping[str, st
     taken = set(new_names.values())
     kept = {topic: priority for topic, priority in priorities.items() if topic not in new_names and topic not in taken}
     return kept | {new_names[topic]: priority for topic, priority in priorities.items() if topic in new_names}
-
-
-def lacks_priorities(settings: Mapping[str, Any]) -> str:
-    """Return the end of a sentence about a queue with these settings, whose copy cannot have its priorities."""
-    text = "without its priorities, which need version 0.21 on all nodes of this cluster"
-    if settings["include_priority_topics"]:
-        return f"{text}. Until it has them, its workers get only the jobs of the topics that they name"
-    return text
 
 
 def state_at_start(queue: QueueBackup, manifest: BackupManifest) -> QueueStatePage:

@@ -29,10 +29,9 @@ from penstock.client.backup.plans.metadata_plan import (
 from penstock.client.backup.plans.restore_options import RestoreOptions, RestoreProgress
 from penstock.client.backup.plans.restore_plan import TopicToRestore
 from penstock.client.backup.plans.schema_plan import SchemaAdditions, SchemaPlanner, deleted_versions
-from penstock.client.backup.plans.state_kinds import ACLS, PREFIX_QUOTAS, PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
+from penstock.client.backup.plans.state_kinds import ACLS, PRODUCER_IDS, RECORDS, SCHEMAS, StateKind
 from penstock.client.copying.denials import lacking_denials
 from penstock.client.errors import InvalidRequestError
-from penstock.client.network.failures import UnknownCallError
 from penstock.internal.v1.metadata_pb2 import AlterAcls, MetadataCommand
 from penstock.protocol.reasons import Reason
 from penstock.v1.schema_service_pb2 import ImportSchemasRequest
@@ -57,7 +56,7 @@ class MetadataRestore:
         self._history = ClusterHistory.NEW
         self._targets: Sequence[TopicToRestore] = ()
         self._other_topics: list[TopicDescription] = []
-        self._gets_rights = self._has_foreign_topics = self._supports_prefix_quotas = False
+        self._gets_rights = self._has_foreign_topics = False
         self._planned: dict[StateKind, Sequence[MetadataCommand]] = {}
         self._reserves_ids = False
         self._kept: set[str] = set()
@@ -79,7 +78,7 @@ class MetadataRestore:
         if not (matters or is_renaming):
             return
         answer = await self._cluster.latest_metadata()
-        self._present, self._supports_prefix_quotas = MetadataEntries(answer.entries), answer.supports_prefix_quotas
+        self._present = MetadataEntries(answer.entries)
         names = {name for _, name in targets}
         self._targets, self._other_topics = targets, [topic for topic in topics if topic.name not in names]
         self._history = history_of(self._saved, saved_topics, self._present, self._other_topics, answer)
@@ -94,9 +93,6 @@ class MetadataRestore:
             commands = []
         elif kind is PRODUCER_IDS:
             commands = counter_commands(self._saved, self._present, marks=self._gets_rights)
-        elif kind is PREFIX_QUOTAS and not self._supports_prefix_quotas:
-            commands = []
-            self._note_unsupported(kind)
         elif self._gets_rights:
             commands = self._saved.commands[kind]
         else:
@@ -126,13 +122,6 @@ class MetadataRestore:
             self._result.left_out[kind.key] = names
             text = f"these {what} may have been deleted on purpose, and are left out: {some(names)}"
             self._result.notes.append(f"{text}. --metadata --skip-existing adds them")
-
-    def _note_unsupported(self, kind: StateKind) -> None:
-        if names := added_names(self._saved.commands[kind], ()):
-            self._result.left_out[kind.key] = names
-            self._result.lacks_wanted = True
-            text = f"warning: a node is older than 0.21, so these {kind.name} are left out: {some([*map(repr, names)])}"
-            self._result.notes.append(f"{text}. After the upgrade, --metadata --skip-existing adds them")
 
     def _note_kept(self, kept: Sequence[str]) -> None:
         self._result.notes += [f"{what}: exists, and stays as it is" for what in kept if what not in self._kept]
@@ -234,11 +223,8 @@ class MetadataRestore:
         return subjects - {subject for subject, _ in present.versions}
 
     async def _can_add_schemas(self) -> bool:
-        """Return False if a mirror's source gives out the cluster's ids, or the nodes are too old to reserve any."""
-        try:
-            return not (await self._cluster.import_schemas(ImportSchemasRequest(validate_only=True))).locked
-        except UnknownCallError:
-            return False
+        """Return False if a mirror's source gives out the cluster's ids."""
+        return not (await self._cluster.import_schemas(ImportSchemasRequest(validate_only=True))).locked
 
     @staticmethod
     def _refuse(used: Mapping[int, str], ids: set[int], problem: str, advice: str = _ADVICE) -> None:

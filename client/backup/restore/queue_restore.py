@@ -22,7 +22,6 @@ from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import BackupManifest, QueueBackup
 from penstock.client.backup.plans.letter_topics import is_letters_of
 from penstock.client.backup.plans.queue_plan import (
-    lacks_priorities,
     pages_of,
     renamed_priorities,
     restored_partitions,
@@ -36,7 +35,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUES
 from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.printable import command_line, shell_word
-from penstock.protocol.priority_settings import has_priorities, without_priorities
 from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueOffset, QueueStatePage
 
@@ -99,14 +97,9 @@ def surviving_letter_topics(selected: Sequence[TopicToRestore], present: Mapping
     }
 
 
-async def queue_names(cluster: BackupAdmin) -> set[str] | None:
-    """Return the names of a cluster's queues, or None if its version has no queues."""
-    try:
-        return {queue.name for queue in await cluster.list_queues()}
-    except PenstockError as error:
-        if error.reason is not Reason.UNSUPPORTED:
-            raise
-        return None
+async def queue_names(cluster: BackupAdmin) -> set[str]:
+    """Return the names of a cluster's queues."""
+    return {queue.name for queue in await cluster.list_queues()}
 
 
 class QueueRestore:
@@ -149,7 +142,7 @@ class QueueRestore:
         only_dead_letters_restored = [
             one for one in manifest.queues if not names.isdisjoint(_saved_letter_topics(one)) and one not in wanted
         ]
-        existing = await self._existing(wanted) if wanted or only_dead_letters_restored else set()
+        existing = await queue_names(self._cluster) if wanted or only_dead_letters_restored else set()
         for saved in [*wanted, *(one for one in only_dead_letters_restored if one.name in existing)]:
             with _restoring(saved.name):
                 if saved.name in existing:
@@ -161,12 +154,6 @@ class QueueRestore:
         for planned in self._planned:
             await self._read(planned.saved)  # this finds damage before any change
         return [planned.saved.name for planned in self._planned]
-
-    async def _existing(self, wanted: Sequence[QueueBackup]) -> set[str]:
-        names = await queue_names(self._cluster)
-        if names is None and wanted:
-            raise _refusal(wanted[0].name, "the cluster's version has no queues: upgrade it")
-        return names or set()
 
     def _topics_of(self, saved: QueueBackup) -> list[TopicToRestore]:
         return [target for target in self._found if target.topic.name in saved.topics]
@@ -181,14 +168,6 @@ class QueueRestore:
         if "priorities" in settings:
             settings["priorities"] = renamed_priorities(settings["priorities"], new_names)
         return settings
-
-    async def _new_settings(self, saved: QueueBackup) -> dict[str, Any]:
-        """Return the settings of a queue that is to be created, as far as the cluster's version has them."""
-        settings = self._settings_of(saved)
-        if not has_priorities(settings) or await self._cluster.takes_priorities(saved.name, exists=False):
-            return self._without_live_topics(saved.name, settings)
-        self._notes.append(f"queue {saved.name!r} comes back {lacks_priorities(settings)}")
-        return without_priorities(settings)
 
     def _without_live_topics(self, queue: str, settings: dict[str, Any]) -> dict[str, Any]:
         """Return settings that include no topic which is here and not restored: its records would be worked off."""
@@ -227,7 +206,7 @@ class QueueRestore:
             self._notes.append(f"queue {saved.name!r} exists, and keeps its settings, which differ from the backup's")
 
     async def _plan_new(self, saved: QueueBackup, manifest: BackupManifest) -> None:
-        settings, topics = await self._new_settings(saved), self._topics_of(saved)
+        settings, topics = self._without_live_topics(saved.name, self._settings_of(saved)), self._topics_of(saved)
         dlq = settings["dead_letter_topic"]
         restored = next((target for target in self._found if target.name == dlq), None)
         # A node can validate only a dead-letter topic that exists, and has its final settings.

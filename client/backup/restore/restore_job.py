@@ -541,7 +541,7 @@ class RestoreJob:
             self.result.notes.append(f"group {group!r} is left out: it gets no offsets in the restored topics")
         if not groups:
             return groups
-        queues = await queue_names(self._cluster) or set()
+        queues = await queue_names(self._cluster)
         problems = [f"{name!r} is the name of a queue" for name in queues & groups.keys()]
 
         async def check(group: str) -> None:

@@ -158,7 +158,7 @@ class TierWriter:
         base = self._catalog.base
         is_known = self._run.location.is_trusted and base is not None and self._log.tier.sequence <= base.name.sequence
         row = self._catalog.former(self._id) if is_known or self._id in self._catalog.rows else None
-        # While a node is older, a backup of its version may have extended the tier beside the catalogs.
+        # A backup that wrote no catalog may have extended the tier beside the catalogs.
         is_behind = row is not None and max(row.end, self._log.start_offset) < self._log.local_start_offset
         return None if is_behind else row
 

@@ -51,8 +51,6 @@ class TierLocation:
         self._repository = repository
         self._tiers = tiers
         self._state = copy(tiers.state)
-        self.can_attach = tiers.HasField("state")
-        """Whether all nodes can read catalogs. Until then the backup is made, and no record leaves the disks."""
         self.pointers = {LogId(one.topic_id, one.partition): one for one in tiers.tiers}
         self.topic_ids = {one.topic_id for one in tiers.tiers}
         """The topics that have a pointer."""
@@ -86,7 +84,7 @@ class TierLocation:
         segments = SegmentWriter(self._repository, sequence + 1, now_ms, write)
         self.catalog = CatalogWriter(self._repository, base, segments, self.indexes, self.inspection)
         await self.inspection.list_part(base, now_ms)
-        if former is not None and (saved is not None or not former.catalog) and self.can_attach:
+        if former is not None and (saved is not None or not former.catalog):
             await self.inspection.verify_part(SavedLogs(former, saved, self.indexes), now_ms)
 
     async def _earlier_catalog(self) -> StoredIndexes | None:
@@ -112,15 +110,14 @@ class TierLocation:
         self, starts: Mapping[LogId, int], retentions: Mapping[bytes, int | None], least_name_ms: int = 0
     ) -> pb.TierLocationState:
         """Write the catalog and commit it. For `starts` and `retentions`, see `CatalogWriter.finish`."""
-        state, cluster_uuid = self._state, self._tiers.cluster_uuid if self.can_attach else ""
+        state, cluster_uuid = self._state, self._tiers.cluster_uuid
         state.catalog = await self.catalog.finish(starts, retentions, cluster_uuid)
         state.sequence, state.report.reported_ms = self.catalog.segments.sequence, self._cluster.now_ms()
         state.created_ms = state.report.reported_ms
         state.name_ms = max(state.created_ms, state.name_ms + 1, least_name_ms)  # names sort as catalogs do
         self.inspection.conclude()
         await self._check_in_place()
-        if self.can_attach:
-            await self._cluster.update_tier_location(self._tiers.state.sequence, state)
+        await self._cluster.update_tier_location(self._tiers.state.sequence, state)
         self.is_committed = True
         return state
 
@@ -133,7 +130,7 @@ class TierLocation:
         """Return whether another run has committed a catalog since this one has read or committed its own."""
         known = self._state if self.is_committed else self._tiers.state
         with suppress(PenstockError):
-            return self.can_attach and (await self._cluster.list_tiers(is_latest=True)).state.catalog != known.catalog
+            return (await self._cluster.list_tiers(is_latest=True)).state.catalog != known.catalog
         return False
 
     async def withdraw_if_late(self) -> None:
@@ -158,7 +155,7 @@ class TierLocation:
             except PenstockError as error:
                 failures[leader_of(log)] = error
 
-        logs = [log for log in self.to_attach if log in self.catalog.rows and self.can_attach]
+        logs = [log for log in self.to_attach if log in self.catalog.rows]
         await for_each(logs, attach, ATTACHES_AT_ONCE)
         return [*failures.values()]
 

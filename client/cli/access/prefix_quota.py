@@ -99,11 +99,11 @@ def limit_of(text: str) -> tuple[str, int]:
 
 
 async def visible_usages(admin: Admin) -> list[QuotaUsage]:
-    """Return the limits that the user may see. A node that does not know the call has none."""
+    """Return the limits that the user may see."""
     try:
         return await admin.list_prefix_quotas()
     except PenstockError as error:
-        if error.reason in (Reason.UNSUPPORTED, Reason.ACCESS_DENIED):
+        if error.reason is Reason.ACCESS_DENIED:
             return []
         raise
 

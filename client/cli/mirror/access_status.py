@@ -11,10 +11,7 @@ FRESH_MS = 60_000
 """An older comparison is shown as one of the past."""
 _WORDS = {pb.ACCESS_VERDICT_OPEN: "open", pb.ACCESS_VERDICT_WORKS: "works", pb.ACCESS_VERDICT_FAILS: "fails"}
 _WORST_FIRST = ("fails", "unknown", "works", "open")
-_NOT_COMPARED = (
-    "no mirror has compared the users and rights for topic {}. One does soon after its start, if it and the nodes "
-    "here have version 0.21 or newer"
-)
+_NOT_COMPARED = "no mirror has compared the users and rights for topic {}. One does soon after its start"
 _NO_DETAILS = "the details need DESCRIBE on the cluster, and a mirror that runs or has left them"
 
 

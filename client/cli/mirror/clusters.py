@@ -53,7 +53,6 @@ def with_target(
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
         async with settings.admin(MirrorTarget) as target:
             await settings.check_identity(target)
-            await target.check_support()
             return await work(target)
 
     try:

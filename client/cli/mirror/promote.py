@@ -155,7 +155,7 @@ async def _promote(
         _report_partial_promotion(list(result.ends), result.late)
         raise
     _show_promotion(settings, result, promoted, was_locked, addresses)
-    return EXIT_UNHEALTHY if result.late or result.lacks_queues else EXIT_OK
+    return EXIT_UNHEALTHY if result.late else EXIT_OK
 
 
 async def _write_denials(target: MirrorTarget, promoted: Sequence[str]) -> list[str]:

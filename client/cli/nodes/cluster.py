@@ -14,7 +14,6 @@ from penstock.client import (
     ClusterDescription,
     HealthProblem,
     HealthReport,
-    PenstockError,
     RequestTimeoutError,
     TopicDescription,
     UnavailableError,
@@ -45,7 +44,6 @@ from penstock.client.compat import Former
 from penstock.client.network.connection import parse_bootstrap
 from penstock.protocol.address import address_text, without_protocol
 from penstock.protocol.printable import printable
-from penstock.protocol.reasons import Reason
 
 OFFSETS_TOPIC = "__offsets"
 """Internal topic of committed offsets. The leaders of its partitions coordinate the groups."""
@@ -63,14 +61,9 @@ class GroupCoordinatorLoad:
     """How many groups are rebalancing."""
 
     @classmethod
-    async def of(cls, admin: Admin, cluster: ClusterDescription) -> "GroupCoordinatorLoad | None":
-        """Ask the cluster. Returns None if its version does not support groups."""
-        try:
-            groups = await admin.list_groups()
-        except PenstockError as error:
-            if error.reason is Reason.UNSUPPORTED:
-                return None
-            raise
+    async def of(cls, admin: Admin, cluster: ClusterDescription) -> "GroupCoordinatorLoad":
+        """Ask the cluster."""
+        groups = await admin.list_groups()
         partitions_by_leader = Counter(
             partition.leader
             for topic in cluster.topics
@@ -100,13 +93,8 @@ class GroupCoordinatorLoad:
 
 
 async def _queue_fields(admin: Admin) -> dict[str, int]:
-    """Return the fields for `cluster status`; none if the cluster's version has no queues."""
-    try:
-        queues = await admin.list_queues()
-    except PenstockError as error:
-        if error.reason is Reason.UNSUPPORTED:
-            return {}
-        raise
+    """Return the fields for `cluster status`."""
+    queues = await admin.list_queues()
     return {"queues": len(queues), "queues_without_coordinator": sum(one.coordinator is None for one in queues)}
 
 
@@ -153,7 +141,7 @@ def status(settings: Settings) -> int:
             "cluster_uuid": cluster.cluster_uuid,
             "metadata_version": cluster.metadata_version,
             "feature_level": cluster.feature_level,
-            **({} if coordinators is None else coordinators.fields()),
+            **coordinators.fields(),
             **await _queue_fields(admin),
         }
         rows = [(name, str(value).lower() if isinstance(value, bool) else value) for name, value in document.items()]
@@ -233,11 +221,10 @@ def describe(settings: Settings) -> int:
         head = f"cluster {cluster.cluster_id}  feature level {cluster.feature_level}"
         head += f"  uuid {printable(cluster.cluster_uuid)}" if cluster.cluster_uuid else ""
         document, table = _cluster_document(cluster), brokers_table(cluster.brokers, cluster.controller)
-        if coordinators is not None:
-            document["coordinators"] = coordinators.documents(cluster)
-            cells = [coordinators.of_node(broker.node_id) for broker in cluster.brokers]
-            rows = [(*row, *more) for row, more in zip(table.rows, cells, strict=True)]
-            table = OutputTable((*table.columns, "offsets_partitions", "groups"), rows)
+        document["coordinators"] = coordinators.documents(cluster)
+        cells = [coordinators.of_node(broker.node_id) for broker in cluster.brokers]
+        rows = [(*row, *more) for row, more in zip(table.rows, cells, strict=True)]
+        table = OutputTable((*table.columns, "offsets_partitions", "groups"), rows)
         show(settings, document, head, with_machines(with_commits(table, cluster.brokers), cluster.brokers))
         return EXIT_OK
 
@@ -293,8 +280,6 @@ def throttle(
     reset: Annotated[bool, typer.Option("--reset", help="Use copy_bytes_per_second of each node's file.")] = False,
 ) -> int:
     """Show or set how fast nodes copy partitions that move. It applies at once, and stays until it is reset.
-
-    Setting it raises the feature level to 16, so nodes that do not support that level can no longer join.
 
     \b
     Example: penstock cluster throttle 100M

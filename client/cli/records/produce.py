@@ -44,7 +44,6 @@ from penstock.client.cli.records.input.text import BINARY, check_encoding
 from penstock.client.cli.records.lines import ESCAPES, LineParser, PropertyError
 from penstock.client.cli.settings import Settings, command
 from penstock.client.date_formats import DateError, parse_zone
-from penstock.client.network.failures import UnknownCallError
 from penstock.client.producer.options import ProducerOptions
 from penstock.client.schemas.field_values import EpochUnit, Notation, Point
 from penstock.client.tasks import let_grpc_catch_up
@@ -192,9 +191,8 @@ class ConsoleProducer:
                 raise self._stopped(reason) from reason
 
     async def _look_for_schemas(self, admin: Admin) -> None:
-        with contextlib.suppress(UnknownCallError):  # a node without a registry has no schemas
-            if parts := await latest_ids(admin, self._target.topic):
-                self._entries = refusing_plain(self._entries, parts)
+        if parts := await latest_ids(admin, self._target.topic):
+            self._entries = refusing_plain(self._entries, parts)
 
     def _stopped(self, reason: BaseException) -> InputStoppedError:
         counters = self.tally

@@ -15,7 +15,7 @@ from penstock.client.cli.settings import Settings, command, home
 from penstock.client.local import security
 from penstock.client.local.cluster import START_TIMEOUT_S, DevCluster, DevClusterError, DevNodeState, remove
 from penstock.client.local.plan import HOST, ClusterPlan, make_plan
-from penstock.client.local.ports import SEARCHED_PORTS, Port, claim, free_ports, port_in_use, ports_from
+from penstock.client.local.ports import SEARCHED_PORTS, Port, claim, free_ports, ports_from
 
 DEFAULT_NODES = 3
 DEFAULT_BASE_PORT = 9092
@@ -221,8 +221,8 @@ def _add_console(cluster: DevCluster) -> None:
 def _http_ports(plan: ClusterPlan, usual: Port, former: Sequence[Port]) -> list[Port]:
     """Choose a port for each node, for the listener whose usual port is given. `former` are those of the last start.
 
-    The usual ports are for the cluster at the default base port. Another cluster keeps them only if an earlier version
-    gave them to it, and only while they are free. If a program has one of a cluster's own ports, any free one is used.
+    The usual ports are for the cluster at the default base port. Another cluster keeps them only if its stored plan
+    has them, and only while they are free. If a program has one of a cluster's own ports, any free one is used.
     """
     count = len(plan.nodes)
     taken = {port for node in plan.nodes for port in node.ports} - set(former)
@@ -271,26 +271,12 @@ def _fit(cluster: DevCluster, nodes: int | None, base_port: int | None) -> None:
     first_port = cluster.plan.base_port
     is_running = any(cluster.is_running(node_id) for node_id in cluster.node_ids)
     if base_port is None or base_port == first_port:
-        if not is_running:
-            _add_kafka(cluster, first_port)
         return
     if is_running:
         raise DevClusterError("the cluster is running; stop it with `penstock dev down` to change its ports")
     unchosen = [0] * node_count
     moved = cluster.plan.on_ports_from(base_port)
     cluster.save_plan(moved.with_schemas(unchosen).with_metrics(unchosen).with_console(unchosen))
-
-
-def _add_kafka(cluster: DevCluster, first_port: int) -> None:
-    """Give a cluster of an earlier version ports for Kafka's clients, if the additional ones are free."""
-    plan = cluster.plan.with_kafka(first_port)
-    keeps_peer_ports = [node.peer_port for node in plan.nodes] == [node.peer_port for node in cluster.plan.nodes]
-    if (
-        not cluster.plan.nodes[0].kafka_port
-        and keeps_peer_ports
-        and not any(port_in_use(n.client_port) for n in plan.nodes)
-    ):
-        cluster.save_plan(plan)
 
 
 @command(app, "status")

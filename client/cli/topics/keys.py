@@ -314,7 +314,7 @@ async def moved_keys(
     )
     if "compact" in topic.config.cleanup_policy:
         text += "Compaction would never remove the old ones. "
-    with contextlib.suppress(PenstockError):  # an older cluster has no queues
+    with contextlib.suppress(PenstockError):  # the warning is of use without them
         if ordered := [one for one in await admin.list_queues() if one.settings.ordered and topic.name in one.topics]:
             names = printable(", ".join(one.name for one in ordered[:_EXAMPLES]))
             text += f"Ordered queues ({names}) could give a key's new jobs before or beside its unsettled ones. "

@@ -157,7 +157,7 @@ class QueueCoordinatorClient:
         return response
 
     def attend(self, worker: str) -> None:
-        """Have the queue count this worker, unless a call has just done so. Nodes before 0.21 ignore it."""
+        """Have the queue count this worker, unless a call has just done so."""
         now_ms = self._session.clock.monotonic_ms()
         if now_ms >= self._attend_at_ms and (self._attending is None or self._attending.done()):
             self._attend_at_ms, self._attending = now_ms + ATTEND_MS, spawn(self._attend(worker))

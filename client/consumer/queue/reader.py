@@ -154,8 +154,6 @@ class QueueReader:
         self._take_waits = False
         """The Take in flight may wait for jobs, so settlements do not wait for the next one."""
         self._watch_task: asyncio.Task[None] | None = None
-        self._is_watch_supported = False
-        """The nodes that answered the last Take support watches. Older nodes would lease jobs to a watch."""
         self._is_idle = False
         """`poll_idly` has waited for TAKE_WAIT_MS, and has got neither a job nor an error."""
         self._has_stopped = False
@@ -265,17 +263,15 @@ class QueueReader:
         """Return whether a watch can replace the next Take: nothing has failed, and the reader has no work."""
         is_failing = self._error is not None or self._coordinator.failing_since_ms is not None
         is_active = self._taking is not None or self.core.held or self.awaits_room
-        return self._is_watch_supported and self.is_fit and not (is_failing or is_active)
+        return self.is_fit and not (is_failing or is_active)
 
     async def _send_watch(self) -> None:
         """Wait until the queue may have jobs. The reader stays idle only if the whole time passes without any."""
-        request, sent_ms, self._is_idle = self._request(WATCH_MS), self.now_ms(), False
+        request, self._is_idle = self._request(WATCH_MS), False
         request.watch = True
         with contextlib.suppress(PenstockError):  # a lasting error shows at the Take that follows
             response = await self._coordinator.take(request, TAKE_TIMEOUT_MS + WATCH_MS)
-            self._is_idle = response.can_watch and response.waited.ToMilliseconds() > WATCH_MS - TAKE_WAIT_MS
-            for job in jobs_of(self.config.queue, response, sent_ms, self._owner):  # it has reached an older node
-                self.settle(job.lease, UNTOUCHED, self.now_ms())
+            self._is_idle = response.waited.ToMilliseconds() > WATCH_MS - TAKE_WAIT_MS
 
     def end_watch(self) -> None:
         """End a watch at once, if there is one. The next poll takes jobs."""
@@ -634,7 +630,7 @@ class QueueReader:
         owner, sent_ms, wait_ms = self._owner, self.now_ms(), 0 if sent else request.wait.ToMilliseconds()
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + wait_ms)
         self._on_results(sent, response.results, sent_ms)
-        self._is_watch_supported, self._lease_ms = response.can_watch, response.lease.ToMilliseconds()
+        self._lease_ms = response.lease.ToMilliseconds()
         self.max_deliveries, self.has_dead_letter_topic = response.max_deliveries, response.has_dead_letter_topic
         self.core.takes_ahead = response.max_deliveries != 1
         if owner == self._owner:  # else the cluster was replaced during the call

@@ -1,7 +1,7 @@
 """Sends a worker's Takes on the stream Work, which costs the node less than a call for each.
 
 A request goes on a stream only after the node has said that the stream is open. Until then it is a call of Take. So
-no request is lost at an older node, or at a proxy that does not pass streams. Owns the task that waits for that.
+no request is lost at a proxy that does not pass streams. Owns the task that waits for that.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Another Penstock cluster as the source of a mirror. It uses only calls that version 0.11 has."""
+"""Another Penstock cluster as the source of a mirror."""
 
 from penstock.client.mirror.penstock_source.source import PenstockSource
 

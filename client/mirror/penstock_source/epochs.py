@@ -4,8 +4,8 @@ See rule 61 of docs/internals/replication-rules.md.
 
 It asks leaders where earlier leader epochs end, as Kafka's OffsetForLeaderEpoch does. Penstock's Consume stream has no
 request for that. But if it is asked for an offset beyond any log, it refuses with DIVERGED, and that error contains the
-epoch's end offset. No record is sent. Nodes before 0.12 answer OFFSET_ABOVE_END if the log has only later epochs. A
-leader never truncates its log, so one request per leader epoch is enough.
+epoch's end offset. No record is sent. A leader never truncates its log,
+so one request per leader epoch is enough.
 """
 
 import asyncio

@@ -33,8 +33,8 @@ def divergence(position: SourcePosition, end: EpochEnd) -> SourceFault | None:
     """Return the fault if the log does not have the position's epoch up to its offset.
 
     A log remembers the epoch of the record before its start. So if it has only later epochs and the position is not
-    below its start, its records are not those that were read. Nodes before 0.12 let such a position pass. Below the
-    start nothing is left to compare, and the position is refused for that. See rule 61 of replication-rules.md.
+    below its start, its records are not those that were read. Below the start nothing is left to compare,
+    and the position is refused for that. See rule 61 of replication-rules.md.
     """
     if end.found_epoch is None:
         if position.offset < end.end_offset:

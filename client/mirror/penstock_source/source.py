@@ -16,7 +16,6 @@ from penstock.client.mirror.penstock_source.inspection import PositionInspector
 from penstock.client.mirror.penstock_source.leaders import SourceLeaders
 from penstock.client.mirror.penstock_source.reader import LeaderReader
 from penstock.client.mirror.source import SourceCluster, SourceGroup, SourcePosition, SourceRead, SourceTopic
-from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import list_offsets
 from penstock.client.records import Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -64,8 +63,6 @@ class PenstockSource:
             internal = await self._internal(seen)
             vanished = [name for name in self._described if name not in seen]
             hidden = await self._leaders.denied(vanished, self._caller.timeout_ms)
-        if not metadata.cluster_uuid:
-            raise MirrorError("the source cannot be told from other clusters: upgrade all its nodes to 0.8 or newer")
         topics = {name: self._described[name] for name in hidden if name in self._described and is_wanted(name)}
         for topic in metadata.topics:
             if topic.name not in internal and not topic.config.restoring and is_wanted(topic.name):
@@ -139,8 +136,6 @@ class PenstockSource:
                 return await self._caller.read(
                     lambda c: MirrorServiceStub(c.channel).ReadAccess, request, ReadAccessResponse
                 )
-            except UnknownCallError:
-                advice = "upgrade its nodes to 0.21, or use --acls for --users"
             except AccessDeniedError:
                 user = (await self.admin.identity()).user
                 advice = f"run `{command_line('penstock acl add', user, options='--read cluster')}` there"
@@ -184,8 +179,6 @@ async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:
         count = len(await listing)
     except AccessDeniedError as error:
         return f"Whether the source has {noun}s is not known: {error.message}. A mirror does not copy them."
-    except UnknownCallError:  # the source's version does not have this feature
-        return ""
     has = f"The source has {count:,} {noun}{'' if count == 1 else 's'}"
     return f"{has}. {noun.capitalize()}s are not copied{more}. `penstock backup` carries them." if count else ""
 

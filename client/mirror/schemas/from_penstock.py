@@ -8,7 +8,6 @@ from penstock.client.mirror.errors import MirrorError, OtherClusterError, Source
 from penstock.client.mirror.schemas.contents import RegistryContents
 from penstock.client.mirror.schemas.writer import SchemaPlan, SchemaWriter
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as pb
 
 ROUNDS = 20
@@ -56,9 +55,7 @@ class PenstockSchemaCopier:
                 self._contents, self._version = RegistryContents(), 0
                 await self._read_changes()
         except PenstockError as error:
-            if error.reason is not Reason.UNSUPPORTED:
-                raise _source_error(error) from error
-            await self._check_old_source()
+            raise _source_error(error) from error
 
     async def _read_changes(self) -> None:
         """Read until all changes fit one page. Several pages are no consistent snapshot, and may lack a reference."""
@@ -95,23 +92,6 @@ class PenstockSchemaCopier:
         contents.compatibility.update(page.compatibility)
         contents.last_id, contents.release_epoch = page.last_id, page.release_epoch
         return page
-
-    async def _check_old_source(self) -> None:
-        """Accept a source without ExportSchemas for as long as it has no schemas."""
-        try:
-            try:
-                await self._source.get_schema(1)  # a node catches up before it says that an id is unknown
-            except PenstockError as error:
-                if error.reason is not Reason.UNKNOWN_SCHEMA:
-                    raise
-                if not (await self._source.list_subjects(include_deleted=True)).subjects:
-                    return
-        except PenstockError as error:
-            raise _source_error(error) from error
-        raise MirrorError(
-            "the source has schemas, and a version before 0.12, which cannot give them to a mirror: upgrade it, or "
-            "give the mirror the address of its HTTP port for schemas as that of a schema registry"
-        )
 
 
 def _source_error(error: PenstockError) -> MirrorError:

@@ -3,9 +3,7 @@
 # The image, built with deploy/docker/Dockerfile.
 image:
   repository: penstock
-  # Default: the chart's appVersion. An older image must be at least 0.10.0 for `ipv6`, 0.12.0 for `mirror`, 0.16.0 for
-  # `outside`, and 0.17.0 for `tier`. `backup` needs 0.20.0, or 0.17.0 with `keepHours: 0`. Before 0.16.0 the image
-  # ignores the secret of `administrator`, and logs another token.
+  # Default: the chart's appVersion. Another image must be at least 0.21.0.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []

@@ -31,7 +31,6 @@ from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL, CATALOG_LEVEL, RESTART_LEVEL, THROTTLE_LEVEL
 from penstock.v1 import topic_service_pb2 as v1
 from penstock.v1.backup_service_pb2 import UpdateTierLocationRequest
 
@@ -64,20 +63,17 @@ class ControllerRpc(Generic[Request, Response]):
         *,
         is_refused: Callable[[Response], bool] = lambda _: False,
         one_attempt: bool = False,
-        level: int = 0,
     ) -> None:
         """`handler` gives the call its name and its types.
 
         `is_refused` says whether a response holds a refusal that clients get as an error. With `one_attempt`, the
-        client leaves all retries to its caller. `level` is the feature level that has the call. An older controller is
-        not called, because its error would look like that of another program.
+        client leaves all retries to its caller.
         """
         self.name = handler.__name__
         self.grpc_name = self.name.title().replace("_", "")
         self._effect = effect
         self.is_refused = is_refused
         self.one_attempt = one_attempt
-        self.level = level
 
     def __get__(self, client: "ControllerClient", owner: type) -> ControllerClientMethod[Request, Response]:
         """Return the method of this client."""
@@ -120,15 +116,15 @@ class ControllerClient:
     _report_unreachable = ControllerRpc(Controller.report_unreachable, Effect.NONE)
     retire_node = ControllerRpc(Controller.retire_node, Effect.UNREPEATABLE)
     change_voters = ControllerRpc(Controller.change_voters, Effect.IDEMPOTENT)
-    reserve_restart = ControllerRpc(Controller.reserve_restart, Effect.IDEMPOTENT, level=RESTART_LEVEL)
-    release_restart = ControllerRpc(Controller.release_restart, Effect.IDEMPOTENT, level=RESTART_LEVEL)
+    reserve_restart = ControllerRpc(Controller.reserve_restart, Effect.IDEMPOTENT)
+    release_restart = ControllerRpc(Controller.release_restart, Effect.IDEMPOTENT)
     _require_level = ControllerRpc(Controller.require_level, Effect.NONE)
 
     alter_partitions = ControllerRpc(Controller.alter_partitions, Effect.IDEMPOTENT)
     """For what a leader does after OUTCOME_UNKNOWN, see rule 5 of docs/internals/replication-rules.md."""
     reassign_partitions = ControllerRpc(Controller.reassign_partitions, Effect.UNREPEATABLE)
     """A repetition could undo a later request of another caller."""
-    throttle_copies = ControllerRpc(Controller.throttle_copies, Effect.UNREPEATABLE, level=THROTTLE_LEVEL)
+    throttle_copies = ControllerRpc(Controller.throttle_copies, Effect.UNREPEATABLE)
     """Not repeated either, for the same reason."""
     elect_preferred_leaders = ControllerRpc(
         Controller.elect_preferred_leaders,
@@ -146,9 +142,7 @@ class ControllerClient:
     """As with groups, STALE may have been caused by an earlier attempt of this same change."""
     change_tiers = ControllerRpc(Controller.change_tiers, Effect.IDEMPOTENT)
     """Here too, STALE may have been caused by an earlier attempt."""
-    change_backup_reports = ControllerRpc(
-        Controller.change_backup_reports, Effect.IDEMPOTENT, level=BACKUP_REPORT_LEVEL
-    )
+    change_backup_reports = ControllerRpc(Controller.change_backup_reports, Effect.IDEMPOTENT)
 
     _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, Effect.NONE)
     _create_topic = ControllerRpc(Controller.create_topic, Effect.IDEMPOTENT)  # its request_id makes it idempotent
@@ -260,16 +254,9 @@ class ControllerClient:
         return (await self._require_level(request, timeout_s)).metadata_version
 
     async def update_tier_location(self, update: UpdateTierLocationRequest, timeout_s: float) -> int:
-        """Replace the state of the tiers' location, and return a metadata version that has the change.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
-        deadline_s = loop_s() + timeout_s
-        # The level comes first, in a call of its own, because an older controller would ignore the update.
-        if self._local.view.image.feature_level < CATALOG_LEVEL:
-            await self.require_level(CATALOG_LEVEL, timeout_s)
+        """Replace the state of the tiers' location, and return a metadata version that has the change."""
         request = pb.ChangeTiersRequest(change=SetTiers(location=update))
-        return (await self.change_tiers(request, deadline_s - loop_s())).metadata_version
+        return (await self.change_tiers(request, timeout_s)).metadata_version
 
     async def allocate_producer_ids(self, count: int, timeout_s: float) -> range:
         """Return a block of unused producer ids. If the answer is lost, the block is never used."""
@@ -278,7 +265,7 @@ class ControllerClient:
         return range(response.first_producer_id, response.first_producer_id + response.count)
 
     async def skip_producer_ids(self, at_least: int, origins: Sequence[str], timeout_s: float) -> None:
-        """Raise the count of producer ids to this number, and add origins. All nodes must support COUNTER_LEVEL."""
+        """Raise the count of producer ids to this number, and add origins."""
         await self._allocate_producer_ids(pb.AllocateProducerIdsRequest(at_least=at_least, origins=origins), timeout_s)
 
     async def report_unreachable(self, node_id: int, timeout_s: float) -> None:
@@ -316,9 +303,6 @@ class ControllerClient:
         if leader is None:
             text = "this node does not know a controller: none is elected, or this node is cut off"
             raise PenstockError(Reason.NO_CONTROLLER, text)
-        if rpc.level and (node := self._local.view.image.nodes.get(leader)) and node.supported_level < rpc.level:
-            text = f"the controller, node {leader}, does not support feature level {rpc.level}: upgrade it first"
-            raise PenstockError(Reason.UNSUPPORTED, text)
         if leader == self._node_id:
             response = await self._local_call(rpc, request, max(0.0, deadline_s - loop_s()))
         else:

@@ -23,10 +23,11 @@ from penstock.node.cluster.controller.election import (
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
 from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentTracker
 from penstock.node.cluster.controller.registrations import FormerIncarnationIds
+from penstock.node.cluster.controller.upgrade import ClusterUpgrade
 from penstock.node.cluster.controller.usage_tally import PrefixUsageTally
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL
+from penstock.raft.metadata.command import OLDEST_LEVEL, SUPPORTED_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo
 
 PROBE_PAUSE_MS = 100
@@ -81,6 +82,7 @@ class ControllerCore:
         """Whether the next block of producer ids begins after a random gap, in case a rollback has forgotten used ids.
         This holds for the first block of each term, unless the term founds the cluster (rule 15)."""
         self._registrations_end_ms = now_ms + REGISTRATIONS_MS
+        self._upgrade = ClusterUpgrade(cluster_uuid, self._registrations_end_ms)
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
@@ -103,6 +105,8 @@ class ControllerCore:
             )
             return ControllerDecision([pb.MetadataCommand(genesis=genesis)])
         self._follow_nodes(image, now_ms)
+        if image.feature_level < OLDEST_LEVEL:
+            return ControllerDecision(self._upgrade.next_commands(image, self._sessions.unconnected, now_ms))
         self._leaders.update(image, now_ms, self.suspects)
         self._reassignments.update(image)
         fences = [self._fence(node) for node in self._overdue(image, now_ms)]
@@ -111,7 +115,7 @@ class ControllerCore:
         store_state_commands = self._reports.store_state_commands(image)
         if store_state_commands:
             return ControllerDecision(store_state_commands)
-        commands = self._drains(image) + self._changes(now_ms) + self._identification(image)
+        commands = self._drains(image) + self._changes(now_ms)
         return ControllerDecision(commands + self._usage.take_commands(image), self._probes(image, now_ms))
 
     def trouble(self, node_id: int, now_ms: int) -> str:
@@ -136,6 +140,8 @@ class ControllerCore:
             raise PenstockError(
                 Reason.NO_CONTROLLER, "this node is no longer the controller: its metadata is older than the caller's"
             )
+        if node is not None:
+            self._upgrade.on_heartbeat(node)
         if node is None or node.fenced or node.node_epoch != request.node_epoch:
             return _answer(image, controller.HEARTBEAT_STATUS_REGISTER)
         self._sessions.heard(request.node_id, now_ms)
@@ -159,7 +165,8 @@ class ControllerCore:
         return self._usage.has_note or bool(self._reports.store_state_commands(image))
 
     def check_registration(self, image: MetadataImage, registration: pb.Registration, now_ms: int) -> None:
-        """Raise NOT_SERVING if another live node has the same id: a mistake in a configuration."""
+        """Raise UNSUPPORTED if the node is too old, and NOT_SERVING if another live node has the same id."""
+        self._upgrade.check_registration(registration)
         known = image.nodes.get(registration.node_id)
         if known is None or known.fenced or known.store_id == registration.store_id:
             return
@@ -167,6 +174,10 @@ class ControllerCore:
             node_id = registration.node_id
             text = f"node id {node_id} is in use by a live node at {known.peer_address}: give this node its own id"
             raise PenstockError(Reason.NOT_SERVING, text, {"node_id": str(registration.node_id)})
+
+    def check_upgrade(self, image: MetadataImage) -> None:
+        """Raise UNSUPPORTED if running nodes keep the cluster below the oldest feature level."""
+        self._upgrade.check_stopped(image, self._sessions.unconnected)
 
     def check_started(self, image: MetadataImage, running: Collection[int], now_ms: int) -> None:
         """Raise NO_CONTROLLER while nodes are about to register: new partitions would be refused, or lack replicas.
@@ -251,14 +262,6 @@ class ControllerCore:
 
     def _fence(self, node: NodeInfo) -> pb.MetadataCommand:
         return pb.MetadataCommand(fence_node=pb.FenceNode(node_id=node.node_id, node_epoch=node.node_epoch))
-
-    def _identification(self, image: MetadataImage) -> list[pb.MetadataCommand]:
-        """Return the next step towards a UUID, for a cluster that was founded without one and is upgraded by now."""
-        if image.cluster_uuid or min((node.supported_level for node in image.nodes.values()), default=0) < UUID_LEVEL:
-            return []
-        if image.feature_level < UUID_LEVEL:
-            return [pb.MetadataCommand(raise_feature_level=pb.RaiseFeatureLevel(feature_level=UUID_LEVEL))]
-        return [pb.MetadataCommand(identify_cluster=pb.IdentifyCluster(cluster_uuid=self._cluster_uuid))]
 
     def _drains(self, image: MetadataImage) -> list[pb.MetadataCommand]:
         commands = []

@@ -12,7 +12,6 @@ from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.clock_trust import TOLERANCE_MS
 from penstock.node.cluster.controller.reassignments import is_complete
-from penstock.raft.metadata.command import COMPACTION_LEVEL, RESERVE_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo
 from penstock.raft.metadata.isr import is_exhausted, is_full, is_live, must_leave
 from penstock.v1 import common_pb2 as common
@@ -183,26 +182,17 @@ class HeartbeatReports:
             self._clocks[node_id] = (node_epoch, wall_ms - now_ms)
 
     def store_state_commands(self, image: MetadataImage) -> list[pb.MetadataCommand]:
-        """Return commands for changed store states, and for full nodes that have to leave an ISR.
-
-        A change that needs a higher feature level raises that instead, if all nodes support it. Until they do, a
-        reserve is not recorded.
-        """
+        """Return commands for changed store states, and for full nodes that have to leave an ISR."""
         if self._checked is None or self._checked[0] is not image:
             self._checked = (image, full_members(image))
         full_in_isr = self._checked[1]
         notes = []
         for node_id, report in sorted(self._present(image).items()):
-            node, state = image.nodes[node_id], report.store_state
-            has_reserve = report.has_reserve and _is_supported(image, RESERVE_LEVEL)
+            node, state, has_reserve = image.nodes[node_id], report.store_state, report.has_reserve
             if (_known(state), has_reserve) != (_known(node.store_state), node.has_reserve) or node_id in full_in_isr:
                 notes.append(
                     pb.NoteStoreState(node_id=node_id, node_epoch=node.node_epoch, state=state, has_reserve=has_reserve)
                 )
-        level = RESERVE_LEVEL if any(note.has_reserve for note in notes) else COMPACTION_LEVEL
-        if notes and image.feature_level < level:
-            raised = pb.MetadataCommand(raise_feature_level=pb.RaiseFeatureLevel(feature_level=level))
-            return [raised] if _is_supported(image, level) else []
         return [pb.MetadataCommand(note_store_state=note) for note in notes]
 
     def cluster_time(self, image: MetadataImage, now_ms: int) -> ClusterWallTime:
@@ -256,10 +246,6 @@ def _is_left_to_elections(image: MetadataImage, info: PartitionInfo) -> bool:
     if info.leader not in nodes or (info.target and is_full(nodes, info.leader)):
         return True
     return is_exhausted(nodes, info.leader) and not any(nodes[member].has_reserve for member in info.isr)
-
-
-def _is_supported(image: MetadataImage, level: int) -> bool:
-    return image.feature_level >= level or all(node.supported_level >= level for node in image.nodes.values())
 
 
 def _is_of(report: NodeHeartbeatReport, node: NodeInfo | None) -> bool:

@@ -18,7 +18,6 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.topic_settings import default_min_insync
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.apply_nodes import MAX_VOTERS
-from penstock.raft.metadata.command import all_support
 from penstock.raft.metadata.image import (
     OFFSETS_TOPIC,
     QUEUES_TOPIC,
@@ -30,10 +29,7 @@ from penstock.raft.metadata.image import (
 )
 from penstock.raft.metadata.records import config_record
 from penstock.raft.metadata.topic_rules import (
-    RULES_LEVEL,
-    replication_factor,
     with_fixed_minimum,
-    with_replication_factor,
 )
 
 MAJORITY = MAX_VOTERS // 2 + 1
@@ -101,9 +97,6 @@ def growth(image: MetadataImage, topic: TopicInfo, node_ids: Collection[int], ne
     ]
     if not moves:
         return None
-    minimum_rises = with_replication_factor(topic.config, replication_factor(topic.partitions), needed) != topic.config
-    if minimum_rises and image.feature_level < RULES_LEVEL and all_support(image, RULES_LEVEL):
-        return pb.MetadataCommand(raise_feature_level=pb.RaiseFeatureLevel(feature_level=RULES_LEVEL))
     return pb.MetadataCommand(reassign_partitions=pb.ReassignPartitions(reassignments=moves))
 
 

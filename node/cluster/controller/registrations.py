@@ -8,15 +8,15 @@ from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import LISTENERS_LEVEL, MACHINE_LEVEL, SUPPORTED_LEVEL, all_support, encode
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.state import apply
 
 # ---- Creates the command for a node's registration, unless the request is late (rule 27 of replication-rules.md).
 #
 # A request names the node's previous registration. So a delayed request of a former process, or a duplicate, cannot
-# undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
-# Their requests count as late if the sender's start id (a random id of each process) is known to be a former one.
+# undo what has happened since: it names an earlier registration than the present one. A request also counts as late
+# if the sender's start id (a random id of each process) is known to be a former one.
 
 REMEMBERED_STARTS = 100
 """The number of former start ids that are remembered for each node."""
@@ -58,24 +58,12 @@ def registration_command(
     registration = request.registration
     known = image.nodes.get(registration.node_id)
     present = 0 if known is None else known.node_epoch
-    if not follows(request, present) or former.are_of(registration):
+    if request.previous_node_epoch != present or former.are_of(registration):
         raise StaleRegistrationError(present)
     command = pb.RegisterNode(
         registration=registration, previous_node_epoch=present, voter=registration.node_id in voters
     )
     return pb.MetadataCommand(register_node=command)
-
-
-def level_for(image: MetadataImage, registration: pb.Registration) -> int:
-    """Return the highest feature level that is needed to store a registration and that all nodes support, or 0."""
-    needs = {MACHINE_LEVEL: registration.machine, LISTENERS_LEVEL: registration.listeners}
-    levels = [level for level, value in needs.items() if value and all_support(image, level)]
-    return max(levels, default=0) if registration.cluster_id == image.cluster_id else 0
-
-
-def follows(request: controller.RegisterRequest, present: int) -> bool:
-    """Return whether the request names the node's current registration. Older versions name none."""
-    return not request.HasField("previous_node_epoch") or request.previous_node_epoch == present
 
 
 # ---- Plans how nodes leave the cluster and its voters, or become voters, on request of operators.

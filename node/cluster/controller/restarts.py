@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Collection
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.downtime_checks import KnownFaults, all_objections
-from penstock.raft.metadata.command import RESTART_LEVEL
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 
@@ -27,11 +26,6 @@ def holders(image: MetadataImage) -> set[int]:
     """Return the nodes of the reservation whose restart is not complete."""
     starts = () if image.restart is None else image.restart.starts
     return {node_id for node_id, start_id in starts if not _is_done(image, node_id, start_id)}
-
-
-def older_nodes(image: MetadataImage) -> list[int]:
-    """Return the nodes whose version does not support reservations, sorted."""
-    return sorted(node.node_id for node in image.nodes.values() if node.supported_level < RESTART_LEVEL)
 
 
 def _is_done(image: MetadataImage, node_id: int, start_id: bytes) -> bool:
@@ -67,13 +61,11 @@ class RestartReservations:
         self._turn = asyncio.Lock()
         view.subscribe(self._on_image)
 
-    def objections(
-        self, node_ids: Collection[int], *, renew: bool = False, request_id: str = "", controller: int | None = None
-    ) -> list[str]:
+    def objections(self, node_ids: Collection[int], *, renew: bool = False, request_id: str = "") -> list[str]:
         """Return why these nodes must wait.
 
         They need not wait if the caller renews the reservation or repeats the request that made it, and they are among
-        its holders or include all of them. `controller` is the node that would have to release it.
+        its holders or include all of them.
         """
         image, holder_ids, requested_ids = self._view.image, self._holders(), set(node_ids)
         if image.restart is None or not holder_ids:
@@ -90,12 +82,9 @@ class RestartReservations:
             parts.append(f"{image.restart.holder} has asked for that")
         if is_same:
             parts.append("if that was you, ask again with --renew")
-        if controller is not None and controller in older_nodes(image):
-            parts.append("that cannot be given up while the controller has an older version")
-        else:
-            parts.append(
-                f"if it will not stop, give that up with `penstock cluster restart-check {min(holder_ids)} --release`"
-            )
+        parts.append(
+            f"if it will not stop, give that up with `penstock cluster restart-check {min(holder_ids)} --release`"
+        )
         return ["; ".join([*parts, "whoever only looks must pass --dry-run, because each other yes reserves"])]
 
     async def reserve(

@@ -29,7 +29,6 @@ from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.node.cluster.controller.registrations import (
     StaleRegistrationError,
     check_retired,
-    level_for,
     registration_command,
     retirement,
     voter_change,
@@ -60,13 +59,8 @@ from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.command import (
-    BACKUP_REPORT_LEVEL,
-    GROUP_LEVEL,
-    REASSIGNMENT_LEVEL,
-    REMOVAL_LEVEL,
+    OLDEST_LEVEL,
     SUPPORTED_LEVEL,
-    THROTTLE_LEVEL,
-    VOTERS_LEVEL,
     check_level,
     decode_result,
     encode,
@@ -298,7 +292,14 @@ class Controller:
             self._term.wake.set()
 
     def active_core(self) -> ControllerCore:
-        """Return the core. Raises NO_CONTROLLER if this node is not the controller."""
+        """Return the core. Raises NO_CONTROLLER if this node is not the controller, or the cluster is not ready."""
+        core = self._session_core()
+        if self.view.image.feature_level < OLDEST_LEVEL:
+            raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just being upgraded; try again")
+        return core
+
+    def _session_core(self) -> ControllerCore:
+        """Return the core for the calls of sessions, which an upgrade needs. Raises NO_CONTROLLER."""
         term = self._term
         if term is None or term.core is None or not self.raft.is_leader:
             raise PenstockError(Reason.NO_CONTROLLER, "this node is not the controller")
@@ -432,7 +433,8 @@ class Controller:
         troubles = {node_id: core.trouble(node_id, self.clock()) for node_id in fenced}
         if decision.commands and await self._submit_all(decision.commands, troubles):
             return  # the image has changed: decide again at once
-        rest_ms = 0 if decision.commands else core.rest_ms(self.clock())
+        is_busy = decision.commands or self.view.image.feature_level < OLDEST_LEVEL
+        rest_ms = 0 if is_busy else core.rest_ms(self.clock())
         await wait_with_timeout(term.wake, max(TICK_S, rest_ms / 1000))
 
     def _loop_ms(self) -> int:
@@ -486,6 +488,8 @@ class Controller:
                 term.wake.set()
 
     async def _reconcile(self, term: ControllerTerm) -> None:
+        while 0 < self.view.image.feature_level < OLDEST_LEVEL:  # noqa: ASYNC110  once in a cluster's life
+            await asyncio.sleep(TICK_S)
         while term is self._term:
             try:
                 await self._adapt_internal_topics()
@@ -517,20 +521,18 @@ class Controller:
     async def register(self, request: pb.RegisterRequest, timeout_s: float) -> pb.RegisterResponse:
         """Register a node, and give it its node_epoch. A stale request has no effect, and gets the present epoch."""
         registration = request.registration
-        self.active_core().former_starts.note(registration)
-        if level := level_for(self.view.image, registration):
-            await self._reach_level(level, timeout_s)
+        self._session_core().former_starts.note(registration)
 
         def plan(image: MetadataImage) -> metadata.MetadataCommand:
-            core = self.active_core()
+            core = self._session_core()
             core.check_registration(image, registration, self.clock())
             return registration_command(image, request, self.raft.voters, core.former_starts)
 
         replacement_commands: list[metadata.MetadataCommand] = []
         try:
-            if is_replacing := self.active_core().is_replacing(self.view.image, registration, self.clock()):
+            if is_replacing := self._session_core().is_replacing(self.view.image, registration, self.clock()):
                 await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
-                replacement_commands = self.active_core().replace_former(self.view.image, registration.node_id)
+                replacement_commands = self._session_core().replace_former(self.view.image, registration.node_id)
             # Submit all at once, in this order. In a gap, an idle leader would add the former process to the ISR again.
             *_, outcome = await asyncio.gather(
                 *(self.submit(command, timeout_s) for command in replacement_commands),
@@ -540,7 +542,7 @@ class Controller:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)
         if is_replacing:  # concurrent changes may have invalidated some of the first ones
             await self._replace_former(registration.node_id, timeout_s)
-        core = self.active_core()
+        core = self._session_core()
         core.on_registered(outcome.image, registration.node_id, self.clock(), request.wall_time_ms)
         self.wake()
         answer = pb.RegisterResponse(node_epoch=outcome.index, kept_places=outcome.result.kept_places)
@@ -552,14 +554,14 @@ class Controller:
 
     async def _replace_former(self, node_id: int, timeout_s: float) -> None:
         for _ in range(ATTEMPTS):
-            if not (commands := self.active_core().replace_former(self.view.image, node_id)):
+            if not (commands := self._session_core().replace_former(self.view.image, node_id)):
                 return
             await asyncio.gather(*(self.submit(command, timeout_s) for command in commands))
 
     async def heartbeat(self, request: pb.HeartbeatRequest, timeout_s: float) -> pb.HeartbeatResponse:
         """Record that a node is alive. Also raises NO_CONTROLLER if Raft is stalled: this node may be replaced."""
         del timeout_s
-        core, image = self.active_core(), self.view.image
+        core, image = self._session_core(), self.view.image
         answer = core.on_heartbeat(image, request, self.clock())
         stalled_ms = 1000 * (self.raft.stalled_s - self.raft.patience_s)
         if len(self.raft.voters) > 1 and stalled_ms > self.limits.session_timeout_ms:
@@ -570,7 +572,7 @@ class Controller:
 
     async def leave(self, request: pb.LeaveRequest, timeout_s: float) -> pb.LeaveResponse:
         """Fence a node that no longer serves, unless it has registered again since."""
-        self.active_core()
+        self._session_core()
         fence = metadata.FenceNode(node_id=request.node_id, node_epoch=request.node_epoch)
         outcome = await self.submit(metadata.MetadataCommand(fence_node=fence), timeout_s)
         if not outcome.result.refusal:
@@ -580,20 +582,14 @@ class Controller:
     async def retire_node(self, request: pb.RetireNodeRequest, timeout_s: float) -> pb.RetireNodeResponse:
         """Move the leaderships off a node that is to leave, or unregister one that has. Raises INVALID_ARGUMENT."""
         self.active_core()
-        if request.unregister:
-            await self._reach_level(REMOVAL_LEVEL, timeout_s)
         command = await self._planned(lambda image: retirement(image, request), timeout_s)
         outcome = await self.submit(command, timeout_s)
         check_retired(outcome.result)
         return pb.RetireNodeResponse(metadata_version=outcome.index)
 
     async def change_voters(self, request: pb.ChangeVotersRequest, timeout_s: float) -> pb.ChangeVotersResponse:
-        """Begin to make a node a voter, or an observer. It continues after the answer. Raises INVALID_ARGUMENT.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
+        """Begin to make a node a voter, or an observer. It continues after the answer. Raises INVALID_ARGUMENT."""
         self.active_core()
-        await self._reach_level(VOTERS_LEVEL, timeout_s)
         outcome = await self.submit(voter_change(request), timeout_s)
         check_retired(outcome.result)
         return pb.ChangeVotersResponse(metadata_version=outcome.index)
@@ -679,15 +675,11 @@ class Controller:
     async def reassign_partitions(
         self, request: pb.ReassignPartitionsRequest, timeout_s: float
     ) -> pb.ReassignPartitionsResponse:
-        """Start, change or cancel reassignments. Each has its own result. They continue after the answer.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
+        """Start, change or cancel reassignments. Each has its own result. They continue after the answer."""
         self.active_core()
         if len(request.targets) > MAX_CHANGES:
             text = f"the request has {len(request.targets)} reassignments, the limit is {MAX_CHANGES}: split it"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        await self._reach_level(REASSIGNMENT_LEVEL, timeout_s)
         waiting = list(range(len(request.targets)))
         results: dict[int, metadata.ChangeResult] = {}
         for _ in range(ATTEMPTS):
@@ -712,16 +704,14 @@ class Controller:
         return pb.ReassignPartitionsResponse(changes=changes, metadata_version=self.view.image.version)
 
     async def throttle_copies(self, request: pb.ThrottleCopiesRequest, timeout_s: float) -> pb.ThrottleCopiesResponse:
-        """Set or reset the replica copy throttle. Setting it needs a feature level, else raises UNSUPPORTED."""
+        """Set or reset the replica copy throttle."""
         self.active_core()
-        if request.change.HasField("bytes_per_second"):
-            await self._reach_level(THROTTLE_LEVEL, timeout_s)
-        # Below the level, a reset is refused, and there is nothing to reset.
         outcome = await self.submit(metadata.MetadataCommand(set_copy_throttle=request.change), timeout_s)
         return pb.ThrottleCopiesResponse(metadata_version=outcome.index)
 
     async def require_level(self, request: pb.RequireLevelRequest, timeout_s: float) -> pb.RequireLevelResponse:
-        """Raise the feature level on request of a node that is about to write data in a newer format."""
+        """Raise the feature level on request of a node that needs it to serve, or to write data in a newer format."""
+        self._session_core().check_upgrade(self.view.image)
         self.active_core()
         if request.feature_level > SUPPORTED_LEVEL:
             text = f"this controller supports feature level {SUPPORTED_LEVEL}, not {request.feature_level}: upgrade it"
@@ -741,7 +731,6 @@ class Controller:
         if request.at_least:
             skip = metadata.AllocateProducerIds(at_least=request.at_least, origins=request.origins)
             command = metadata.MetadataCommand(allocate_producer_ids=skip)
-            await self._reach_level(level_of(command), timeout_s)
             raise_refusal(await self.submit(command, timeout_s))
             return pb.AllocateProducerIdsResponse()
         if not 0 < request.count <= MAX_PRODUCER_IDS:
@@ -760,15 +749,11 @@ class Controller:
     # ---- calls: groups, schemas, access, queues
 
     async def alter_groups(self, request: pb.AlterGroupsRequest, timeout_s: float) -> pb.AlterGroupsResponse:
-        """Change groups on request of their coordinators. Each change has its own result and is tried once.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
+        """Change groups on request of their coordinators. Each change has its own result and is tried once."""
         self.active_core()
         if len(request.changes) > MAX_GROUP_CHANGES:
             text = f"the request has {len(request.changes)} changes of groups, the limit is {MAX_GROUP_CHANGES}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        await self._reach_level(GROUP_LEVEL, timeout_s)
         if self._new_groups.image is not self.view.image:
             self._new_groups = NewGroupCheck(self.view.image)
         no_room = self._new_groups.refusal
@@ -784,10 +769,7 @@ class Controller:
         return pb.AlterGroupsResponse(changes=changes, metadata_version=self.view.image.version)
 
     async def alter_schemas(self, request: pb.AlterSchemasRequest, timeout_s: float) -> pb.AlterSchemasResponse:
-        """Change the schema registry on request of the node that has checked the change. It is tried once.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
+        """Change the schema registry on request of the node that has checked the change. It is tried once."""
         self.active_core()
         change = request.WhichOneof("change")
         if change == "register":
@@ -798,15 +780,11 @@ class Controller:
             command = metadata.MetadataCommand(configure_schemas=request.configure)
         else:
             raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
-        await self._reach_level(level_of(command), timeout_s)
         outcome = await self.submit(command, timeout_s)
         return pb.AlterSchemasResponse(result=outcome.result, metadata_version=outcome.index)
 
     async def alter_access(self, request: pb.AlterAccessRequest, timeout_s: float) -> pb.AlterAccessResponse:
-        """Change users, ACLs or quotas on request of the node that has checked who may do so.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
+        """Change users, ACLs or quotas on request of the node that has checked who may do so."""
         self.active_core()
         if request.WhichOneof("change") == "users":
             command = metadata.MetadataCommand(alter_users=request.users)
@@ -820,18 +798,13 @@ class Controller:
             command = metadata.MetadataCommand(copy_access=request.copy)
         else:
             raise PenstockError(Reason.UNSUPPORTED, "this controller does not know the change: upgrade it")
-        await self._reach_level(level_of(command), timeout_s)
         outcome = await self.submit(command, timeout_s)
         return pb.AlterAccessResponse(result=outcome.result, metadata_version=outcome.index)
 
     async def change_queue(self, request: pb.ChangeQueueRequest, timeout_s: float) -> pb.ChangeQueueResponse:
-        """Create, change or delete a queue on request of the node that has checked the change. It is tried once.
-
-        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
-        """
+        """Create, change or delete a queue on request of the node that has checked the change. It is tried once."""
         self.active_core()
         command = metadata.MetadataCommand(alter_queue=request.change)
-        await self._reach_level(level_of(command), timeout_s)
         outcome = await self.submit(command, timeout_s)
         return pb.ChangeQueueResponse(result=outcome.result, metadata_version=outcome.index)
 
@@ -850,10 +823,8 @@ class Controller:
     async def change_backup_reports(
         self, request: pb.ChangeBackupReportsRequest, timeout_s: float
     ) -> pb.ChangeBackupReportsResponse:
-        """Change the report of a location of backups. Only a service's report raises the feature level."""
+        """Change the report of a location of backups."""
         self.active_core()
-        if request.change.report.every_ms:
-            await self._reach_level(BACKUP_REPORT_LEVEL, timeout_s)
         command = metadata.MetadataCommand(alter_backup_reports=request.change)
         command.alter_backup_reports.time_ms = wall_ms()
         outcome = await self.submit(command, timeout_s)
@@ -952,7 +923,7 @@ class Controller:
     async def _submit_planned(
         self, plan: Callable[[MetadataImage], metadata.MetadataCommand], timeout_s: float
     ) -> AppliedMetadataCommand:
-        self.active_core()
+        self._session_core()
         for _ in range(ATTEMPTS):
             outcome = await self.submit(await self._planned(plan, timeout_s), timeout_s)
             if outcome.result.refusal not in _OVERTAKEN:

@@ -21,15 +21,6 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import DEFAULT_REPLICATION_FACTOR, TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import mirrors, topic_config, topic_rules
-from penstock.raft.metadata.command import (
-    EXPLICIT_LEVEL,
-    GROUP_LEVEL,
-    LINEAGE_LEVEL,
-    MIRROR_LEVEL,
-    QUEUE_LEVEL,
-    TRANSACTION_LEVEL,
-    all_support,
-)
 from penstock.raft.metadata.image import (
     OFFSETS_TOPIC,
     QUEUES_TOPIC,
@@ -80,7 +71,6 @@ def plan_create(
     config = _as_chosen(_initial_config(request.config, len(assigned[0])), request.config)
     if not (request.assignments or request.replication_factor) and len(assigned[0]) < DEFAULT_REPLICATION_FACTOR:
         config = topic_rules.awaiting_replicas(config)
-    config = _storable(image, config)
     _check_queues(image, request.name, None, config)
     if not request.assignments:
         _check_live(image, config.min_insync_replicas)
@@ -107,7 +97,7 @@ def _check_quota(image: MetadataImage, name: str, more: int) -> None:
 def check_name(name: str) -> None:
     """Raise INVALID_TOPIC_NAME if no new topic can have this name."""
     problem = topic_name_problem(name)
-    if name == QUEUES_TOPIC:  # reserved only for new topics: version 0.10 let users have one of this name
+    if name == QUEUES_TOPIC:  # reserved only for new topics: stored metadata may have a user's topic of this name
         problem = f"topic name {name!r} is one of the names that are reserved for internal topics"
     if problem is not None:
         raise PenstockError(Reason.INVALID_TOPIC_NAME, problem)
@@ -233,13 +223,6 @@ def _as_chosen(config: TopicConfig, asked: v1.TopicConfig) -> TopicConfig:
     return topic_rules.with_chosen_minimum(config) if is_chosen else config
 
 
-def _storable(image: MetadataImage, config: TopicConfig) -> TopicConfig:
-    """Drop what the cluster cannot store, and no request should fail for: a lineage, the list of explicit settings."""
-    if image.feature_level < LINEAGE_LEVEL and not all_support(image, LINEAGE_LEVEL):
-        config = replace(config, lineage="")
-    return config if image.feature_level >= EXPLICIT_LEVEL else replace(config, explicit=frozenset())
-
-
 def _check_queues(image: MetadataImage, name: str, former: TopicConfig | None, config: TopicConfig) -> None:
     if problem := topic_rules.dead_letter_config_problem(image.queues, name, former, config):
         validation = "key_schema_validation" if config.key_schema_validation else "value_schema_validation"
@@ -295,7 +278,7 @@ def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChan
     except topic_config.InvalidConfigError as error:
         raise _invalid_config(error) from error
     mirrors.check_change(topic, altered, request.expected_mirror)
-    config = _storable(image, _as_chosen(altered, request.config))
+    config = _as_chosen(altered, request.config)
     _check_queues(image, topic.name, topic.config, config)
     if config == topic.config:
         return TopicChangePlan(None, topic)
@@ -354,7 +337,7 @@ def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) 
         add_partitions=pb.AddPartitions(topic_id=topic.topic_id, present_partitions=present, partitions=placements)
     )
     if topic.config.mirror:  # with config_epoch, the command is refused if the `mirror` setting changes meanwhile
-        command.add_partitions.config_epoch, command.feature_level = topic.config_epoch, MIRROR_LEVEL
+        command.add_partitions.config_epoch = topic.config_epoch
     partitions = topic.partitions + preview(image, placements, present)
     larger = TopicInfo(topic.topic_id, topic.name, topic.config, partitions, topic.internal, topic.config_epoch)
     return TopicChangePlan(command, larger)
@@ -422,21 +405,17 @@ _QUEUES = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_NONE)  # its coord
 
 
 class _InternalTopicSpec(NamedTuple):
-    """The settings, partition count and feature level with which an internal topic is created."""
+    """The settings and partition count with which an internal topic is created."""
 
     settings: v1.TopicConfig
     """The topic's settings. `internal_replicas` says what its min_insync_replicas is."""
     partitions: Callable[[NodeLimits], int]
-    level: int
-    """The feature level that its records need."""
 
 
 _INTERNAL_TOPICS: Mapping[str, _InternalTopicSpec] = {
-    OFFSETS_TOPIC: _InternalTopicSpec(_OFFSETS, lambda limits: limits.offsets_topic_partitions, GROUP_LEVEL),
-    TRANSACTIONS_TOPIC: _InternalTopicSpec(
-        _TRANSACTIONS, lambda limits: limits.transactions_topic_partitions, TRANSACTION_LEVEL
-    ),
-    QUEUES_TOPIC: _InternalTopicSpec(_QUEUES, lambda limits: limits.queues_topic_partitions, QUEUE_LEVEL),
+    OFFSETS_TOPIC: _InternalTopicSpec(_OFFSETS, lambda limits: limits.offsets_topic_partitions),
+    TRANSACTIONS_TOPIC: _InternalTopicSpec(_TRANSACTIONS, lambda limits: limits.transactions_topic_partitions),
+    QUEUES_TOPIC: _InternalTopicSpec(_QUEUES, lambda limits: limits.queues_topic_partitions),
 }
 
 
@@ -474,7 +453,7 @@ def plan_internal(
     config = topic_config.initial(spec.settings, factor)
     if has_five_voters:
         config = topic_rules.with_fixed_minimum(config, MAJORITY)
-    return _creation(image, TopicInfo(seed.topic_id, name, config, (), internal=True), assigned, spec.level)
+    return _creation(image, TopicInfo(seed.topic_id, name, config, (), internal=True), assigned)
 
 
 def _for_five_voters(image: MetadataImage, voters: Collection[int]) -> MetadataImage:
@@ -502,7 +481,7 @@ def _check_nodes(image: MetadataImage, name: str, voters: Collection[int]) -> No
         )
 
 
-def _creation(image: MetadataImage, topic: TopicInfo, assigned: list[tuple[int, ...]], level: int) -> TopicChangePlan:
+def _creation(image: MetadataImage, topic: TopicInfo, assigned: list[tuple[int, ...]]) -> TopicChangePlan:
     placements = [placement(image, replicas, topic.config.min_insync_replicas) for replicas in assigned]
     command = pb.CreateTopic(
         topic_id=topic.topic_id,
@@ -512,4 +491,4 @@ def _creation(image: MetadataImage, topic: TopicInfo, assigned: list[tuple[int, 
         internal=True,
     )
     planned_topic = TopicInfo(topic.topic_id, topic.name, topic.config, preview(image, placements, 0), internal=True)
-    return TopicChangePlan(pb.MetadataCommand(create_topic=command, feature_level=level), planned_topic)
+    return TopicChangePlan(pb.MetadataCommand(create_topic=command), planned_topic)

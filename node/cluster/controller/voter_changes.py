@@ -134,7 +134,7 @@ def _has_majority(image: MetadataImage, voters: Collection[int]) -> bool:
 
 
 def _overtaken(image: MetadataImage, voters: Mapping[int, bytes]) -> RecordVoterRemoved | None:
-    """Correct the record of a node that registered while it was removed: an older controller made it a voter."""
+    """Correct the record of a node that registered while it was removed, which stored metadata may have as a voter."""
     for node_id, node in sorted(image.nodes.items()):
         if node.voter and node.may_vote and node_id not in voters:
             return RecordVoterRemoved(node_id)

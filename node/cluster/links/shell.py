@@ -137,8 +137,7 @@ class LinkProber(services.LinkServiceServicer):
                 answers += 1
             channel = self._hold(peer, channel)
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # an older version has answered
-                return "only small messages are answered" if answers else plain_reason(error.details() or "")
+            return "only small messages are answered" if answers else plain_reason(error.details() or "")
         finally:
             if channel is not None:
                 await channel.close()

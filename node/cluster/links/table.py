@@ -184,7 +184,7 @@ class LinkTable:
         return reports
 
     def running(self, now_ms: int) -> Collection[int]:
-        """Return the nodes that any node has heard from recently, fenced or not. Older versions are never included."""
+        """Return the nodes that any node has heard from recently, fenced or not."""
         return self._fresh(now_ms).keys()
 
     def silences_ms(self, now_ms: int) -> dict[int, int]:
@@ -208,11 +208,11 @@ class LinkTable:
         }
 
     def work_reports(self, now_ms: int) -> dict[int, pb.WorkReport]:
-        """Return how long the work of each running node waits. Older versions do not say, and are left out."""
+        """Return how long the work of each running node waits."""
         return {self.node_id: self.work} | {
             node: report.work
             for node, (made_ms, report) in self._reports.items()
-            if now_ms - made_ms <= 2 * self._round_ms and report.HasField("work")
+            if now_ms - made_ms <= 2 * self._round_ms
         }
 
     def failures(self, now_ms: int) -> dict[int, dict[int, str]]:

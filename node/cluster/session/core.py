@@ -258,7 +258,7 @@ class BrokerLifecycleCore:
             self._awaited = None
 
     def correct(self, now_ms: int) -> None:
-        """Register again, for example to add a setting that the cluster's feature level could not store before."""
+        """Register again, for example to add a setting that the cluster did not store before it was upgraded."""
         if self.is_registered and self._in_view is not None and self._in_view.node_epoch == self.node_epoch:
             self._register_again(now_ms)
 

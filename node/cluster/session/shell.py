@@ -1,6 +1,7 @@
 """Runs this node's session with the controller, like Kafka's BrokerLifecycleManager. Loop thread only.
 
-`core` decides. This module sends its registrations and heartbeats, watches the metadata, and reports changes.
+`core` decides. This module sends its registrations and heartbeats, watches the metadata, and reports changes. A node
+does not serve in a cluster below OLDEST_LEVEL: it asks the controller to raise the level, and ends if that is refused.
 
 Rule numbers refer to docs/internals/replication-rules.md.
 """
@@ -28,9 +29,9 @@ from penstock.node.process.clock import machine_ms, monotonic_ms, wait_with_time
 from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.versions import NodeVersion
-from penstock.raft.metadata.command import KAFKA_LEVEL, LISTENERS_LEVEL, MACHINE_LEVEL, SUPPORTED_LEVEL, all_support
-from penstock.raft.metadata.image import MetadataImage, NodeListener
+from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION, NodeVersion
+from penstock.raft.metadata.command import OLDEST_LEVEL, SUPPORTED_LEVEL
+from penstock.raft.metadata.image import MetadataImage, NodeInfo, NodeListener
 from penstock.raft.metadata.isr import is_needed
 from penstock.raft.metadata.records import listener_record
 from penstock.raft.metadata.view import MetadataCache
@@ -109,6 +110,18 @@ def _address(endpoint: Endpoint) -> pb.NodeAddress:
     return pb.NodeAddress(host=endpoint.host, port=endpoint.port)
 
 
+def _lacks_settings(node: NodeInfo, own: pb.Registration) -> bool:
+    stored = (node.kafka_address, node.open_listeners, node.machine, node.listeners)
+    wanted = (own.HasField("kafka_address"), own.open_listeners, own.machine, own.listeners)
+    return any(setting and not kept for setting, kept in zip(wanted, stored, strict=True))
+
+
+def _too_old(image: MetadataImage) -> PenstockError:
+    node_ids = sorted(node.node_id for node in image.nodes.values() if node.supported_level < OLDEST_LEVEL)
+    text = f"nodes {node_ids} have a version before {OLDEST_VERSION}, beside which {__version__} cannot run"
+    return PenstockError(Reason.UNSUPPORTED, f"{text}. Start this node with its former version again; or, {FULL_STOP}")
+
+
 class LifecycleControllerClient(Protocol):
     """The methods of ControllerClient that a session uses."""
 
@@ -122,6 +135,10 @@ class LifecycleControllerClient(Protocol):
 
     async def leave(self, node_id: int, node_epoch: int, timeout_s: float) -> None:
         """Report that this node no longer serves."""
+        ...
+
+    async def require_level(self, feature_level: int, timeout_s: float) -> int:
+        """Raise the cluster's feature level if it is lower."""
         ...
 
 
@@ -145,6 +162,8 @@ class BrokerLifecycleManager:
     """Returns whether the store is full but has a reserve, likewise."""
     on_cluster_time: list[Callable[[int, int, bool, bool], None]]
     """Called with the arguments of `ClockSkewDetector.on_cluster_time`."""
+    on_fatal: list[Callable[[BaseException], None]]
+    """Called if this node cannot run in its cluster."""
 
     def __init__(
         self,
@@ -159,13 +178,13 @@ class BrokerLifecycleManager:
         self.on_change = []
         self.on_accepted = []
         self.on_cluster_time = []
+        self.on_fatal = []
         self.usage = lambda: None
         self.on_id_grants = []
         self._registration = registration
-        own = registration()
-        self._node_id, self._has_kafka = own.node_id, own.HasField("kafka_address")
-        self._machine, self._has_listeners = own.machine, bool(own.listeners)
-        self._warned_of: set[str] = set()
+        self._first_registration = registration()
+        self._node_id = self._first_registration.node_id
+        self._is_raising_level = False
         self._controller = controller
         self._view = view
         self._limits = limits
@@ -272,6 +291,9 @@ class BrokerLifecycleManager:
                 self._core.end_rest()
             for output in self._core.tick(now_ms):
                 self._spawn(self._perform(output))
+            if not self._is_raising_level and self._is_level_too_low():
+                self._is_raising_level = True
+                self._spawn(self._raise_level())
             self._announce()
             wake_ms = self._core.next_wake_ms(now_ms)
             pause_s = None if wake_ms is None else max(0, wake_ms - now_ms) / 1000
@@ -294,6 +316,23 @@ class BrokerLifecycleManager:
             _log.exception("a request to the controller failed unexpectedly; trying again")
             self._core.on_failure(self._clock())
         self._changed.set()
+
+    def _is_level_too_low(self) -> bool:
+        """Return whether the level keeps this node from serving. Before its registration, the metadata may be old."""
+        image, node_epoch = self._view.image, self._core.node_epoch
+        return image.feature_level < OLDEST_LEVEL and node_epoch is not None and image.version >= node_epoch
+
+    async def _raise_level(self) -> None:
+        """Ask until the level is raised, which a controller of 0.21 does only on request."""
+        while self._is_level_too_low():
+            try:
+                await self._controller.require_level(OLDEST_LEVEL, self._core.change_timeout_ms / 1000)
+            except PenstockError as error:
+                if error.reason is Reason.UNSUPPORTED:
+                    self._call(self.on_fatal, _too_old(self._view.image))
+                    return
+            await asyncio.sleep(self._limits.heartbeat_interval_ms / 1000)
+        self._is_raising_level = False
 
     def _is_refusal(self, error: PenstockError) -> bool:
         """Return whether the controller refused the request. Each new reason is logged once."""
@@ -319,6 +358,7 @@ class BrokerLifecycleManager:
         for output in self._core.on_registered(response.node_epoch, self._clock(), clocks_pending=not self._has_time):
             if isinstance(output, RegistrationAccepted):
                 self._call(self.on_accepted, registration.start_ids[-1])
+        self._complete_registration()
 
     def _log_registration(self, response: controller.RegisterResponse) -> None:
         self._flapping_log.note(NodeEvent.FAILED)  # the former registration has ended, if there was one
@@ -362,10 +402,6 @@ class BrokerLifecycleManager:
         at_ms = (sent_ms + now_ms) // 2
         is_agreed = bool(response.wall_time_ms) and not response.clocks_disagree
         cluster_ms = response.wall_time_ms if is_agreed else response.median_high_ms
-        if not cluster_ms and response.wall_time_ms and sum(not node.fenced for node in image.nodes.values()) == 2:
-            # A controller of version 0.9.0 reports only the midpoint of the two clocks. Derive the later one from it.
-            own_ms = self.wall_clock() - (now_ms - at_ms)
-            cluster_ms = response.wall_time_ms + abs(response.wall_time_ms - own_ms)
         is_final = bool(cluster_ms and response.wall_time_ms)
         cluster_ms = cluster_ms or response.wall_time_ms
         # A time from only a few clocks is used until the cluster's time is known: it is better than our clock alone.
@@ -379,25 +415,19 @@ class BrokerLifecycleManager:
     def _on_view(self, _: MetadataImage, image: MetadataImage) -> None:
         node = image.nodes.get(self._node_id)
         self._core.on_applied(image.version)
-        self._core.on_view(
-            None if node is None else RegistrationInMetadata(node.node_epoch, node.fenced), self._clock()
-        )
-        if node is not None and node.kafka_address is None and image.feature_level >= KAFKA_LEVEL and self._has_kafka:
-            self._core.correct(self._clock())  # the cluster did not keep the address when the node registered
-        if node is not None and self._machine and not node.machine:
-            self._register_setting("machine", MACHINE_LEVEL, image)
-        if node is not None and self._has_listeners and not node.listeners:
-            self._register_setting("listeners", LISTENERS_LEVEL, image)
+        if node is None or image.feature_level < OLDEST_LEVEL:
+            self._core.on_view(None, self._clock())
+        else:
+            self._core.on_view(RegistrationInMetadata(node.node_epoch, node.fenced), self._clock())
+            self._complete_registration()
         self._changed.set()
         self._announce()
 
-    def _register_setting(self, setting: str, level: int, image: MetadataImage) -> None:
-        """Register again for a setting that the metadata lacks, as soon as all nodes support it."""
-        if all_support(image, level):
+    def _complete_registration(self) -> None:
+        """Register again if the cluster dropped settings, because it was below OLDEST_LEVEL at the registration."""
+        node = self._view.image.nodes.get(self._node_id)
+        if node is not None and _lacks_settings(node, self._first_registration):
             self._core.correct(self._clock())
-        elif self.serving and setting not in self._warned_of:
-            self._warned_of.add(setting)
-            _log.warning("the setting `%s` has no effect until all nodes are upgraded", setting)
 
     def _announce(self) -> None:
         state = (self.node_epoch, self.serving)

@@ -239,7 +239,7 @@ def _letter_topic_id(queue: Queue, topic_id: bytes) -> bytes:
 def retire(queue: Queue, partition: QueuePartition, offset: int, ends: LetterEnds, *, onward: bool = False) -> None:
     """Exclude from retries a record's dead letters below `ends`; with `onward`, those of later records too (rule 81).
 
-    A note has `_RECORDS` in place of a topic id, so an older version takes it for a deleted topic's row and drops it.
+    A note has `_RECORDS` in place of a topic id.
     """
     for dlq, end in ends.items():
         key = _RECORDS.pack(dlq[0], partition.topic_id, partition.index, offset, onward), dlq[1]

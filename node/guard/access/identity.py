@@ -100,7 +100,7 @@ def token_id_for(random: bytes, password: ScramCredential | None) -> str:
     """Return a token's id, from ID_BYTES random bytes. `password` is the one with which its user makes it, if any.
 
     The id of such a token ends with a checksum of its start and the password's salt, which is no secret. So it can be
-    found when the password changes, and nodes of earlier versions store it like any other.
+    found when the password changes.
     """
     if password is None:
         return random.hex()

@@ -17,7 +17,6 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import OFFSETS_TOPIC, MetadataImage, PartitionInfo, TopicInfo
 
 MAX_MOVES = 100
@@ -93,7 +92,7 @@ class ConsoleNodesService:
         for node_id, answer in answers.items():
             broker = broker_message(image.nodes[node_id]) if node_id in image.nodes else None
             if isinstance(answer, PenstockError):
-                response.nodes.add(node_id=node_id, broker=broker, is_older=answer.reason is Reason.UNSUPPORTED)
+                response.nodes.add(node_id=node_id, broker=broker)
                 continue
             if not sees_all:
                 answer.ClearField("usage")

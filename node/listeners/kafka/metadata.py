@@ -16,7 +16,6 @@ from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.listeners.kafka.api import (
     DisconnectError,
     EncodedResponse,
-    HandlerDependencies,
     RequestContext,
     StateKey,
 )
@@ -35,13 +34,10 @@ from penstock.node.listeners.kafka.startup_gate import (
     wait_for_startup,
 )
 from penstock.node.listeners.kafka.wire import WriteBuffer, put_ccount, put_count
-from penstock.node.partitions.batch_formats import allow_kafka_batches, takes_kafka_batches
 from penstock.protocol.dead_letter_rules import origin_topic
-from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS, topic_name_problem
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 
-LEVEL_TIMEOUT_S = 10.0  # how long a request waits for `_reach_level`
 CACHED_RESPONSES = 64
 """How many encoded answers are kept. Clients ask again and again for the same topics."""
 MOST_TOPICS = 1_000
@@ -211,7 +207,6 @@ async def answer(
 ) -> EncodedResponse:
     """Answer from this node's metadata. `refused`: topics that the client wants to have, but may not create."""
     await wait_for_startup(context.services)
-    await _reach_level(context.services)
     if not context.services.access.authorizer.is_current():  # the node is starting, or is cut off
         raise DisconnectError("the node does not serve, and its metadata may be outdated")
     services, version, permissions = context.services, context.version, context.permissions
@@ -249,24 +244,6 @@ def _all_topics(
             topics[name] = _with_operations(topic, permissions.operations(TOPIC, name), version)
     empty = _written(response(image, request, controller_id, permissions), version)
     return EncodedResponse(_with_topics(empty, topics.values(), version))
-
-
-async def _reach_level(services: HandlerDependencies) -> None:
-    """Raise an upgraded cluster's feature level, so that it can serve Kafka's clients. Each sends Metadata first."""
-    if takes_kafka_batches(services.image):
-        return
-    changed = asyncio.Event()
-    unsubscribe = services.view.subscribe(lambda _old, _new: changed.set())
-    try:
-        async with asyncio.timeout(LEVEL_TIMEOUT_S):
-            await allow_kafka_batches(services.image, services.controller, LEVEL_TIMEOUT_S)
-            while not live_brokers(services.image):
-                await changed.wait()
-                changed.clear()
-    except (PenstockError, TimeoutError) as error:
-        raise DisconnectError(f"the cluster cannot serve Kafka's clients yet: {error}") from error
-    finally:
-        unsubscribe()
 
 
 def response(

@@ -34,8 +34,6 @@ TOO_OLD = "has values that were deleted here, and is too outdated to be compacte
 PORTION_BYTES = 4 * RANGE_BYTES
 """In the legacy file (store formats 3 to 5), a damaged range can have any size. So it is written in portions of about
 this size."""
-OUTDATED = "needs an upgrade"
-"""Why a node is silent whose version has no repairs."""
 SLOW_LINK_TIMEOUT_S = 300.0
 """The timeout for batches from a node that reads them in time, but has not delivered them in time."""
 
@@ -248,8 +246,7 @@ class RangeCopier:
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                 self._late.add(node)
-            is_old = error.code() is grpc.StatusCode.UNIMPLEMENTED
-            self.silent[node] = OUTDATED if is_old else f"does not answer: {plain_reason(error.details() or '')}"
+            self.silent[node] = f"does not answer: {plain_reason(error.details() or '')}"
         except InvalidBatchError as error:
             self.silent[node] = f"has sent a damaged batch: {error}"
         else:

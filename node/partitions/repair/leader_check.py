@@ -8,7 +8,7 @@ from collections.abc import Callable
 import grpc
 
 from penstock.node.partitions import Partition
-from penstock.node.partitions.repair.copier import OUTDATED, RangeCopier
+from penstock.node.partitions.repair.copier import RangeCopier
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.storage import Log, PartitionKey
 
@@ -70,7 +70,7 @@ class LeaderChecks:
             del self._checks[key]
 
     async def _check(self, partition: Partition, start: int) -> bool:
-        """Let the leader read its log, and wait while it repairs what is damaged. Too old a version repairs nothing.
+        """Let the leader read its log, and wait while it repairs what is damaged.
 
         What was read before a wait may have been damaged since, so a pass with a wait is followed by another. Failed
         calls cause that only once, or a large log on an unsteady link would never be done.
@@ -88,8 +88,7 @@ class LeaderChecks:
                         return True
                     start, is_first_pass, must_repeat = first, False, False
                     continue
-                if (why := copier.silent.get(leader)) == OUTDATED:
-                    return True
+                why = copier.silent.get(leader)
                 start = max(start, copier.whole_below)
                 must_repeat |= start > first and (why is None or is_first_pass)
                 if why is None and not has_waited:

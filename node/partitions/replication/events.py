@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 NO_LEADER = -1
 NO_EPOCH = -1
-ANY_START = 2**63 - 1
-"""The accepted log start of a version 0.1 node, which does not support announcements."""
+HIGHEST_OFFSET = 2**63 - 1
+"""An offset above all others."""
 
 
 class InvariantViolationError(Exception):

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.node.partitions.replication.events import (
-    ANY_START,
+    HIGHEST_OFFSET,
     BatchOffsetRange,
     CloseReplicaSession,
     FollowerPosition,
@@ -132,7 +132,7 @@ class FollowerCore:
         self._has_fetched = False
         position = self._position()
         if self.wants_seed:  # claim that any tombstone may be gone, so that the leader sends a seed (rule 19)
-            position = position._replace(tombstones_below=ANY_START)  # used here as the highest offset
+            position = position._replace(tombstones_below=HIGHEST_OFFSET)
         return [OpenReplicaSession(self.session, position)]
 
     def _leave(self, *, at_once: bool = False) -> Outputs:
@@ -269,7 +269,7 @@ class FollowerCore:
         """Return whether an order still applies to this log as it is now (rule 43).
 
         If this follower has acknowledged or written anything since the session opened, others may rely on those
-        records. Only a leader of version 0.1 sends an order that late.
+        records.
         """
         return not self._has_fetched and not self._writes
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from penstock.node.cluster.relapses import Relapses
 from penstock.node.partitions.replication.epochs import LeaderEpochEnd, LogBounds, agrees, divergence
 from penstock.node.partitions.replication.events import (
-    ANY_START,
+    HIGHEST_OFFSET,
     NO_EPOCH,
     AppendRefusal,
     FollowerPosition,
@@ -504,7 +504,7 @@ class LeaderCore:
         """Open a session. If the logs diverge, order the follower to truncate or reset, and end it (rules 2, 43)."""
         outputs: Outputs = []
         # With this value a follower asks to be copied anew, because its log is damaged (rule 76).
-        if position.tombstones_below == ANY_START and follower in self._members():  # whatever HW is: HW may lag
+        if position.tombstones_below == HIGHEST_OFFSET and follower in self._members():  # whatever HW is: HW may lag
             return self._release(follower, progress) + self._end_session(follower, progress)
         if follower in self._view.isr and position.fetch_offset < self._log.high_watermark:
             self._lost.add(follower)  # rule 27: an ISR member that fetches below HW has lost its store

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication.events import (
-    ANY_START,
     BatchOffsetRange,
     FollowerPosition,
     ReplicaSessionRefusal,
@@ -65,12 +64,11 @@ class ReplicateRequestFields(NamedTuple):
     cold_credit_bytes: int
 
 
-# A Form names the fields of a message in the order of its tuple. Version 0.1 sends no accepted_start: ANY_START stands
-# in for it, which accepts every log start that the leader announces.
+# A Form names the fields of a message in the order of its tuple.
 _STORED = Form("base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type")
 _REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start last_stable_offset")
-_POSITION = Form(" ".join(FollowerPosition._fields), FollowerPosition, {"accepted_start": ANY_START})
-_FETCH = Form("slot position", absent={"position": FollowerPosition(0, 0, 0, 0, 0, ANY_START)}, position=_POSITION)
+_POSITION = Form(" ".join(FollowerPosition._fields), FollowerPosition)
+_FETCH = Form("slot position", absent={"position": FollowerPosition(0, 0, 0, 0, 0, 0)}, position=_POSITION)
 RESPONSES = Codec(
     pb.ReplicateResponse,
     ReplicateResponseFields,
@@ -114,7 +112,7 @@ def position_of(message: pb.FetchPosition) -> FollowerPosition:
         message.last_epoch,
         message.log_start_offset,
         message.tombstones_below,
-        message.accepted_start if message.HasField("accepted_start") else ANY_START,
+        message.accepted_start,
     )
 
 

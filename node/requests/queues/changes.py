@@ -21,7 +21,6 @@ from penstock.node.requests.queues.settings import check_dead_letter_topic, chec
 from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import QUEUE_LEVEL, check_level, level_of
 from penstock.raft.metadata.prefix_usage import queue_growth_problem
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings, settings_problem, settings_record
 from penstock.raft.metadata.view import MetadataCache
@@ -85,10 +84,9 @@ class QueueChanges:
         self._refusals = RateLimitedLogger(_log)
 
     async def prepare(self, name: str, timeout_s: float) -> None:
-        """Check that a queue may have this name, and see to it that it has a coordinator. Raises UNSUPPORTED."""
+        """Check that a queue may have this name, and see to it that it has a coordinator."""
         self._coordinators.check_serving()
         check_name(self._view.image, name)
-        check_level(self._view.image, QUEUE_LEVEL)
         await self._coordinators.ensure_topic(timeout_s)
 
     async def ensure(self, name: str, settings: QueueSettings, timeout_s: float) -> QueueInfo:
@@ -121,7 +119,6 @@ class QueueChanges:
         is_attempted = False
         while (existing := self._view.image.queues.get(name)) is None:
             if validate_only:
-                check_level(self._view.image, QUEUE_LEVEL)
                 self._check_quota(created)
                 return settings
             with after_write(may_have_written=is_attempted):
@@ -197,9 +194,6 @@ class QueueChanges:
             raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
         if problem := settings_problem(settings):
             raise PenstockError(Reason.INVALID_ARGUMENT, problem)
-        # An older controller would store settings that it does not know, and older nodes would drop them.
-        change = metadata.AlterQueue(settings=settings_record(settings))
-        check_level(self._view.image, level_of(metadata.MetadataCommand(alter_queue=change)))
         if not settings.dead_letter_topic:
             return settings._replace(dead_letter_user="", dead_letter_host="")
         if settings.dead_letter_topic == old_settings.dead_letter_topic and settings.dead_letter_user:

@@ -41,8 +41,8 @@ from penstock.protocol.backup_reports import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL, CATALOG_LEVEL, all_support, check_level, encode
-from penstock.raft.metadata.recreation import commands_of, supports_prefix_quotas
+from penstock.raft.metadata.command import encode
+from penstock.raft.metadata.recreation import commands_of
 from penstock.storage import LogBatch
 from penstock.v1 import backup_service_pb2 as pb
 
@@ -89,7 +89,7 @@ class BackupService:
             entries=map(encode, commands_of(image)),
             deleted_topic_ids=[one.topic_id for one in image.requests.values() if one.topic_id not in image.topics],
             has_removed_rights=image.has_removed_rights,
-            supports_prefix_quotas=supports_prefix_quotas(image),
+            supports_prefix_quotas=True,
         )
         if answer.ByteSize() >= MAX_MESSAGE_BYTES:
             text = f"users, ACLs, limits and schemas have {answer.ByteSize()} bytes, the limit is {MAX_MESSAGE_BYTES}"
@@ -128,14 +128,13 @@ class BackupService:
         image = await self._reader.at_least(request.min_metadata_version, context)
         if request.is_latest:
             image = await self._reader.latest(context)
-        has_catalogs = image.feature_level >= CATALOG_LEVEL or all_support(image, CATALOG_LEVEL)
         return pb.ListTiersResponse(
             cluster_uuid=image.cluster_uuid,
             location=self._tiers.location,
             tiers=[tier for tiers in image.tiers.values() for tier in tiers.values()],
             topic_ids=image.topics,
             is_restoring=any(topic.config.restoring for topic in image.topics.values()),
-            state=image.tier_location if has_catalogs else None,
+            state=image.tier_location,
             is_attaching=any(topic.config.is_attaching for topic in image.topics.values()),
         )
 
@@ -166,14 +165,10 @@ class BackupService:
         return pb.UpdateTierLocationResponse()
 
     async def report_backup(self, request: pb.ReportBackupRequest, context: Context) -> pb.ReportBackupResponse:
-        """Store what a run reports. Raises UNSUPPORTED, without asking the controller, if the level forbids that."""
+        """Store what a run reports."""
         request.DiscardUnknownFields()  # no limit would apply to them
         _check_report(request)
-        image = await self._reader.at_least(0, context)
-        check_level(image, BACKUP_REPORT_LEVEL)
-        if image.feature_level < BACKUP_REPORT_LEVEL and not request.every_ms:
-            text = f"this needs feature level {BACKUP_REPORT_LEVEL}, and only a backup service raises the level to it"
-            raise PenstockError(Reason.UNSUPPORTED, text)
+        await self._reader.at_least(0, context)
         await self._change_reports(AlterBackupReports(report=request), context)
         if request.every_ms and self._logins is not None:
             self._logins.note([request.location], PERMISSIONS.get().identity)
@@ -190,13 +185,10 @@ class BackupService:
     async def unregister_backup_location(
         self, request: pb.UnregisterBackupLocationRequest, context: Context
     ) -> pb.UnregisterBackupLocationResponse:
-        """Remove the report of a location. This never raises the feature level: below it there are no reports."""
+        """Remove the report of a location."""
         _check_location(request.location)
-        image = await self._reader.at_least(0, context)
-        if image.feature_level < BACKUP_REPORT_LEVEL:
-            image = await self._reader.latest(context)
-        if image.feature_level >= BACKUP_REPORT_LEVEL:
-            await self._change_reports(AlterBackupReports(unregister=request.location), context)
+        await self._reader.at_least(0, context)
+        await self._change_reports(AlterBackupReports(unregister=request.location), context)
         return pb.UnregisterBackupLocationResponse()
 
     async def _change_reports(self, change: AlterBackupReports, context: Context) -> None:

@@ -416,11 +416,7 @@ class ClusterService(services.ClusterServiceServicer):
             answer = check_machine_downtime(image, request.machine, *controller_and_faults, allow_under_min_isr=allows)
         else:
             answer = check_downtime(image, request.node_id, *controller_and_faults, allow_under_min_isr=allows)
-        answer.objections.extend(
-            self.restarts.objections(
-                node_ids, renew=request.renew, request_id=request.request_id, controller=controller_and_faults[0]
-            )
-        )
+        answer.objections.extend(self.restarts.objections(node_ids, renew=request.renew, request_id=request.request_id))
         if request.reserve and not answer.objections:
             faults, holder = controller_and_faults[1], _caller_text(context)
             answer.MergeFrom(await reserve_downtime(self._client, image, request, faults, RESERVE_TIMEOUT_S, holder))

@@ -26,7 +26,6 @@ from penstock.node.services.rpc.paging import page
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import FINISHED_LEVEL, MIRROR_LEVEL, check_level
 from penstock.raft.metadata.image import TopicInfo
 from penstock.v1 import common_pb2
 from penstock.v1 import topic_service_pb2 as pb
@@ -54,7 +53,6 @@ class TopicService(services.TopicServiceServicer):
 
     async def CreateTopic(self, request: pb.CreateTopicRequest, context: Context) -> pb.CreateTopicResponse:  # noqa: N802
         """Create a topic. The controller places the replicas unless the request does."""
-        await self._check_level(request.config.mirror, context, request.config)
         response = await self._controller.create_topic(request, _timeout(context))
         await self._reader.shows(response.metadata_version, context)
         if self._priority_topics is not None and not request.validate_only:
@@ -63,22 +61,15 @@ class TopicService(services.TopicServiceServicer):
 
     async def AlterTopic(self, request: pb.AlterTopicRequest, context: Context) -> pb.AlterTopicResponse:  # noqa: N802
         """Change settings of a topic."""
-        await self._check_level(request.expected_mirror or request.config.mirror, context, request.config)
         response = await self._controller.alter_topic(request, _timeout(context))
         await self._reader.shows(response.metadata_version, context)
         return response
 
     async def AddPartitions(self, request: pb.AddPartitionsRequest, context: Context) -> pb.AddPartitionsResponse:  # noqa: N802
         """Add partitions. From then on, keys are distributed over all partitions."""
-        await self._check_level(request.expected_mirror, context, pb.TopicConfig())
         response = await self._controller.add_partitions(request, _timeout(context))
         await self._reader.shows(response.metadata_version, context)
         return response
-
-    async def _check_level(self, mirror: str, context: Context, config: pb.TopicConfig) -> None:
-        """Refuse settings that need a higher feature level than the cluster's: an old controller would ignore them."""
-        if level := FINISHED_LEVEL if config.HasField("finished_retention_time") else MIRROR_LEVEL if mirror else 0:
-            check_level(await self._reader.at_least(0, context), level)
 
     async def DeleteTopic(self, request: pb.DeleteTopicRequest, context: Context) -> pb.DeleteTopicResponse:  # noqa: N802
         """Delete a topic and its data."""

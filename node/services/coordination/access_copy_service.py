@@ -31,7 +31,6 @@ from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME, MAX_USERS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import ANYONE, AccessControlImage, access_record, acl_item, table_of
 from penstock.raft.metadata.access_copies import USER, AccessItem, SourceProgress
-from penstock.raft.metadata.command import ACCESS_COPY_LEVEL, check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import mirror_service_pb2 as pb
@@ -153,8 +152,6 @@ class AccessCopyService:
 
 
 def _origin_of(image: MetadataImage) -> str:
-    if not image.cluster_uuid:
-        raise PenstockError(Reason.UNSUPPORTED, "this cluster has no UUID yet: upgrade all its nodes")
     return f"{image.cluster_id}/{image.cluster_uuid}"
 
 
@@ -177,7 +174,6 @@ def _read(image: MetadataImage, since_version: int, configured: frozenset[str]) 
 
 
 def _check_request(request: pb.CopyAccessRequest, image: MetadataImage) -> None:
-    check_level(image, ACCESS_COPY_LEVEL)
     users = request.users
     is_named = 0 < len(users.origin) <= MAX_USER_NAME and users.origin.isprintable()
     if not is_named or not 0 < users.since_version <= users.version or len(users.content) > MAX_CONTENT_BYTES:

@@ -100,14 +100,12 @@ def _partition_fields(topic: str, partition: int) -> bytes:
 
 
 @lru_cache(ENCODINGS_KEPT)
-def _other_fields(
-    queue_id: int, lease_ms: int, waited_ms: int, is_suspect: bool, can_watch: bool, limit: tuple[int, bool]
-) -> bytes:
+def _other_fields(queue_id: int, lease_ms: int, waited_ms: int, is_suspect: bool, limit: tuple[int, bool]) -> bytes:
     """Encode all of a TakeResponse but its jobs and results."""
     max_deliveries, has_dead_letter_topic = limit
     message = pb.TakeResponse(
         suspect=is_suspect,
-        can_watch=can_watch,
+        can_watch=True,
         queue_id=queue_id,
         max_deliveries=max_deliveries,
         has_dead_letter_topic=has_dead_letter_topic,
@@ -161,7 +159,5 @@ def take_response(
     if response.results:
         parts.append(length_delimited(_RESULTS, bytes(response.results)))
     limit = max_deliveries, has_dead_letters
-    parts.append(
-        _other_fields(queue_id, response.lease_ms, response.waited_ms, response.is_suspect, response.can_watch, limit)
-    )
+    parts.append(_other_fields(queue_id, response.lease_ms, response.waited_ms, response.is_suspect, limit))
     return b"".join(parts)

@@ -30,7 +30,7 @@ class AccessHealthMonitor:
         self.logins = logins
         self._node_id, self._uses, self._wall_ms = node_id, uses, wall_ms
         self._requires_login = {node_id: requires_login}
-        """By node, as of its last answer. Nodes before 0.20 do not say."""
+        """By node, as of its last answer."""
 
     def own(self) -> AccessReport:
         """Return what this node tells the others."""

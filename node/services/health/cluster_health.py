@@ -1,6 +1,7 @@
 """Builds the GetHealth report, from the metadata and from each node's conditions: its own problems and warnings."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeAlias
@@ -105,16 +106,13 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
     async def _ask(self, node_id: int) -> conditions_pb2.ListConditionsResponse:
         if node_id == self._node_id:
             return self.own()
-        try:
+        with contextlib.suppress(grpc.aio.AioRpcError):
             channel = await self._channel_to(node_id)
             if channel is not None:
                 request = conditions_pb2.ListConditionsRequest()
                 return await conditions_pb2_grpc.ConditionsServiceStub(channel).ListConditions(
                     request, timeout=CONDITIONS_TIMEOUT_S
                 )
-        except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older version, which has a warning of its own
-                return conditions_pb2.ListConditionsResponse()
         node = self._view.image.nodes.get(node_id)
         if node is None or node.fenced:  # fenced or removed since the call; reported elsewhere
             return conditions_pb2.ListConditionsResponse()

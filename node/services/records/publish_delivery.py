@@ -39,7 +39,6 @@ from penstock.protocol.batch import NOT_STAMPED, BatchHeader, ProducerStamp, bui
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
-from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
 from penstock.raft.metadata.image import NO_LEADER
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1.common_pb2 import ACKS_ALL
@@ -189,7 +188,7 @@ class BatchRouter:
         channel = self.forwarder.connected(info.leader)
         if channel is None:
             batch.refused(owner.unavailable, f"{owner.role}, node {owner.node_id}, cannot be reached")
-        elif self._may_multiplex(batch, info.leader):
+        elif batch.size <= MULTIPLEXED_BYTES:  # a large batch would hold up the others on the stream
             timeout_s, attempt = time_left_s(batch.deadline), SentAttempt(self.forwarder, owner, effect, answered)
             request = _forward_request(batch).SerializeToString()
             attempt.sent(self._streams.begin(FORWARD_METHOD, request, channel, timeout_s, attempt.answer))
@@ -201,11 +200,6 @@ class BatchRouter:
         """Whether the metadata names no leader for a batch."""
         info = self._locator.image.partition(batch.topic.topic_id, batch.partition)
         return info is not None and info.leader == NO_LEADER
-
-    def _may_multiplex(self, batch: PublishBatch, leader: int) -> bool:
-        """Whether a batch travels on the stream to its leader. A large one would hold up the others there."""
-        node = self._locator.image.nodes.get(leader)
-        return batch.size <= MULTIPLEXED_BYTES and node is not None and node.supported_level >= MULTIPLEXED_LEVEL
 
     async def _call(self, batch: PublishBatch, owner: Owner, effect: Effect) -> bytes:
         """Send a batch by a call of its own, once its leader is connected. Return what the stream would."""
@@ -288,8 +282,6 @@ def _take_answer(batch: PublishBatch, leader: int, done: OnOutcome, answer: byte
     if isinstance(answer, bytes):
         first = pb.PublishedRecord.FromString(answer)
         done(new(Published, (first.offset, first.duplicate)))
-    elif answer.reason is Reason.UNSUPPORTED:  # the leader was downgraded, and has not registered yet
-        done(PenstockError(Reason.LEADER_NOT_AVAILABLE, f"node {leader} is starting"))
     elif answer.reason in _GONE:
         # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
         text = f"node {leader} does not know partition {batch.partition} of {batch.topic.name!r} yet"

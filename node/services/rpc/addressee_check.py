@@ -3,9 +3,8 @@
 A caller names the intended node and cluster (the "addressee") in the call's metadata. An address alone may lead to the
 wrong node. The client listener and the peer listener each have an interceptor for the check.
 
-A cluster has an id (its name) and a random UUID. In place of the UUID there may be UNKNOWN (not known yet), ASKING (the
-caller wants to be told) or UPGRADED (the cluster is older than UUIDs, and has none yet). Nodes call each other at paths
-with PATH_PREFIX, which versions without this check do not serve.
+A cluster has an id (its name) and a random UUID. In place of the UUID there may be UNKNOWN (not known yet) or ASKING
+(the caller wants to be told). Nodes call each other at paths with PATH_PREFIX once they know the UUID.
 """
 
 import logging
@@ -31,14 +30,13 @@ from penstock.protocol.addressee import (
     OTHER_NODE,
     SHOWN_CHARACTERS,
     SUCCESSOR,
-    UPGRADED,
     WRONG_ADDRESSEE,
     other_cluster,
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.addressee import PATH_PREFIX, NodeAddressee, method_of, refusal, wrong_addressee
-from penstock.raft.cluster_uuid import UNKNOWN, succeeds
+from penstock.raft.cluster_uuid import UNKNOWN, is_complete, succeeds
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -110,7 +108,7 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
     cluster_id, cluster_uuid = named.get(CLUSTER_ID_KEY, own_id), named.get(CLUSTER_UUID_KEY, ASKING)
     cluster_uuid = UNKNOWN if cluster_uuid == ASKING else cluster_uuid
     # If the caller names a UUID that this node lacks, the node may lag or be in another cluster of that name: refuse.
-    if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
+    if cluster_id != own_id or (is_complete(own.cluster_uuid) and cluster_uuid not in {UNKNOWN, own.cluster_uuid}):
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
         # If this cluster is a forced recovery of the caller's, tell the caller the new UUID.
         successor = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
@@ -119,14 +117,9 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
     if node_id is not None and node_id != str(own.node_id):
         text = f"this is node {own.node_id}, but the call is for node {node_id[:SHOWN_CHARACTERS]}"
         return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_NODE})
-    if cluster_uuid and own.cluster_uuid == UNKNOWN:  # a stream would stay open, whichever cluster this turns out to be
+    if cluster_uuid and not is_complete(own.cluster_uuid):  # a stream would stay open, whichever cluster this is
         return PenstockError(Reason.NOT_SERVING, "this node is starting, and does not know its cluster's UUID yet")
     return None
-
-
-def _is_named(own_uuid: str, named_uuid: str) -> bool:
-    """Whether the caller means this cluster. UNKNOWN and UPGRADED are prefixes of the UUIDs that they match."""
-    return own_uuid.startswith(named_uuid) if named_uuid in {UNKNOWN, UPGRADED} else own_uuid == named_uuid
 
 
 class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
@@ -161,6 +154,6 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
             if WRONG_ADDRESSEE in refused.metadata:
                 self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.message}")
             raise refused
-        if tells and call_metadata.get(CLUSTER_UUID_KEY) in {ASKING, UPGRADED}:
-            uuid = ((CLUSTER_UUID_KEY, own.cluster_uuid),) if own.cluster_uuid != UNKNOWN else ()
+        if tells and call_metadata.get(CLUSTER_UUID_KEY) == ASKING:
+            uuid = ((CLUSTER_UUID_KEY, own.cluster_uuid),) if is_complete(own.cluster_uuid) else ()
             context.set_trailing_metadata(((CLUSTER_ID_KEY, own.cluster_id.encode()), *uuid))

@@ -44,8 +44,6 @@ FORWARDED = {
     "/penstock.v1.TopicService/TrimPartitions": "partitions",
 }
 """The methods, each with the field of its request whose items name the topics for which the caller needs rights."""
-FORWARDED_LEVEL = 16
-"""Nodes that support this feature level serve these methods at their peer listener."""
 FORWARD_S = 120.0
 """The timeout of calls without a deadline."""
 CONNECT_S = 3.0
@@ -88,9 +86,6 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
         node = self._locator.image.nodes[node_id]
         if node.fenced and not self._runs(node_id):
             raise PenstockError(Reason.NOT_SERVING, f"node {node_id} is down")
-        if node.supported_level < FORWARDED_LEVEL:
-            text = f"node {node_id} is too old to be asked through another node: upgrade it, or call it directly"
-            raise PenstockError(Reason.UNSUPPORTED, text)
         self._check_rights_are_known(method, request)
         note_forwarding(node_id)
 

@@ -8,8 +8,6 @@ FORWARD_KEY = "penstock-forward"
 """Sent together with NODE_ID_KEY, it allows another node to forward the call to that one."""
 ASKING = "unknown"
 """Sent in place of the UUID to ask for it. A unary call's trailers then name the cluster, with the same keys."""
-UPGRADED = "upgraded:"
-"""Sent in place of the UUID of a cluster that has none yet, whose UUID will begin with this. It also acts as ASKING."""
 
 WENT_BACK = "went_back"
 """A key in the metadata of METADATA_BEHIND: no node has the version any more that the caller has seen."""

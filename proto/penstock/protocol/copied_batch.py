@@ -1,7 +1,7 @@
 """The producer fields of a batch that a mirror or a restore takes to another log. Pure.
 
 A producer's id means nothing there, and is dropped. The stamp of a request_id depends on that id alone, so it holds in
-every cluster. It travels beside the batch: older nodes refuse a batch with producer fields, but ignore that stamp.
+every cluster. It travels beside the batch, which has no producer fields.
 """
 
 from penstock.internal.v1.data_pb2 import StoredBatch

@@ -36,5 +36,5 @@ def serves(address: str, credentials: grpc.ChannelCredentials | None = None, clu
                 identify(b"", timeout=ANSWER_S, metadata=((CLUSTER_ID_KEY, cluster_id.encode()),))
         except grpc.RpcError as error:
             if error.code() in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}:
-                return False  # other errors do not count: an older node may lack the second call
+                return False  # other errors do not count: the second call may need a login
     return answer == _SERVING

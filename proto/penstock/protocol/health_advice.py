@@ -364,7 +364,8 @@ CONDITIONS: Mapping[str, ConditionText] = {
     "MIXED_VERSIONS": ConditionText(
         "no effect; what only the newer version can do is refused with UNSUPPORTED",
         "upgrade the older nodes, one after the other: stop one when `penstock cluster restart-check NODE` allows it, "
-        "install the new version, and start it (docs/operations/upgrades.md)",
+        "install the new version, and start it (docs/operations/upgrades.md). Remove one that will never return: "
+        "`penstock broker decommission NODE`, after `penstock cluster remove-voter NODE` if it is a voter",
         one="the brokers run different versions: {versions}",
     ),
     "BROKER_SILENT": ConditionText(

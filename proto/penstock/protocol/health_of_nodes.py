@@ -1,8 +1,6 @@
 """Merges the problems of several nodes that are alike into one line, from their details. Pure."""
 
-import re
-from collections.abc import Mapping, Sequence
-from string import Formatter
+from collections.abc import Sequence
 
 from penstock.protocol.health_advice import CONDITIONS, Problem, details_of, nodes_of
 
@@ -15,18 +13,11 @@ def detail_of(problem: Problem) -> str | None:
     row, node_id = CONDITIONS.get(problem.reason), problem.metadata.get("node_id", "")
     if row is None or not row.many or not node_id.isdecimal() or "case" in details_of(problem):
         return None
-    details = details_of(problem) or _of_older_node(row.one, problem.message)
+    details = details_of(problem)
     try:
         return row.each.format_map(details) if details else None
     except KeyError:  # a node of another version sends other details
         return None
-
-
-def _of_older_node(wording: str, message: str) -> Mapping[str, str]:
-    """Return the details in the message of a node before 0.20, which sends none. Empty if it has other words."""
-    parts = (re.escape(text) + (f"(?P<{name}>.+?)" if name else "") for text, name, _, _ in Formatter().parse(wording))
-    found = re.fullmatch("".join(parts), message)
-    return {} if found is None else found.groupdict()
 
 
 def of_nodes(problems: Sequence[Problem]) -> str:

@@ -1,10 +1,10 @@
-"""Tells the settings of a queue's priorities from those that version 0.20 has, in a mapping by their names. Pure."""
+"""Tells the settings of a queue's priorities from its other settings, in a mapping by their names. Pure."""
 
 from collections.abc import Mapping
 from typing import Any
 
 PRIORITY_SETTINGS = ("priorities", "lower_priority_percent", "include_priority_topics")
-"""The settings that need feature level 23. Their defaults are all false."""
+"""The settings of priorities. Their defaults are all false."""
 
 
 def has_priorities(settings: Mapping[str, Any]) -> bool:
@@ -13,5 +13,5 @@ def has_priorities(settings: Mapping[str, Any]) -> bool:
 
 
 def without_priorities(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings that version 0.20 has."""
+    """Return the settings that are not about priorities."""
     return {name: value for name, value in settings.items() if name not in PRIORITY_SETTINGS}

@@ -5,6 +5,10 @@ The commit is part of the version string, so that nodes of every version store i
 
 from typing import NamedTuple, Self
 
+OLDEST_VERSION = "0.21"
+"""The oldest version whose nodes run beside this one."""
+FULL_STOP = "to upgrade, stop all nodes, and then start each with the new version (docs/operations/upgrades.md)"
+
 
 class NodeVersion(NamedTuple):
     """The version that a node reports, split into its two parts."""

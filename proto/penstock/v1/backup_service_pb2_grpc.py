@@ -149,8 +149,8 @@ class BackupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReportBackup(self, request, context):
-        """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
-        21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+        """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. Any node answers,
+        which needs a controller. It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

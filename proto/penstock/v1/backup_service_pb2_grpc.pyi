@@ -61,8 +61,8 @@ class BackupServiceStub:
     committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
     """
     ReportBackup: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ReportBackupRequest, _backup_service_pb2.ReportBackupResponse]
-    """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
-    21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+    """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. Any node answers,
+    which needs a controller. It may be repeated.
     """
     ListBackupReports: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ListBackupReportsRequest, _backup_service_pb2.ListBackupReportsResponse]
     """Returns the reports of all locations, with all that was committed before the call. Any node answers, which needs a
@@ -106,8 +106,8 @@ class BackupServiceAsyncStub(BackupServiceStub):
     committed since `former_sequence`. Any node answers, which needs a controller. It may be repeated.
     """
     ReportBackup: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ReportBackupRequest, _backup_service_pb2.ReportBackupResponse]  # type: ignore[assignment]
-    """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
-    21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+    """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. Any node answers,
+    which needs a controller. It may be repeated.
     """
     ListBackupReports: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ListBackupReportsRequest, _backup_service_pb2.ListBackupReportsResponse]  # type: ignore[assignment]
     """Returns the reports of all locations, with all that was committed before the call. Any node answers, which needs a
@@ -196,8 +196,8 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_service_pb2.ReportBackupRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.ReportBackupResponse, _abc.Awaitable[_backup_service_pb2.ReportBackupResponse]]:
-        """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. It needs feature level
-        21, which only a service's report raises. Any node answers, which needs a controller. It may be repeated.
+        """Tells the cluster how a run of `penstock backup create` is going, for health and metrics. Any node answers,
+        which needs a controller. It may be repeated.
         """
 
     @_abc_1.abstractmethod

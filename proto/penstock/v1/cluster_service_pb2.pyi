@@ -158,9 +158,7 @@ class ClusterMetadata(_message.Message):
     """node id, where one is known"""
     feature_level: _builtins.int
     cluster_uuid: _builtins.str
-    """A random id that distinguishes the cluster from others with the same cluster_id. It is empty until all nodes have
-    version 0.8 or newer.
-    """
+    """A random id that distinguishes the cluster from others with the same cluster_id."""
     copy_bytes_per_second: _builtins.int
     """as SetCopyThrottle has set it"""
     @_builtins.property
@@ -538,7 +536,7 @@ class HealthProblem(_message.Message):
     @_builtins.property
     def details(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The values from which the message was made, for display. Their names may change between versions, unlike those of
-        `metadata`. Empty for some reasons, and from nodes before 0.20.
+        `metadata`. Empty for some reasons.
         """
 
     def __init__(
@@ -809,7 +807,7 @@ class ListLogsRequest(_message.Message):
     sizes_only: _builtins.bool
     """Leaves out `kept_for`. With `topic_ids`, the call then needs DESCRIBE on these topics instead of the cluster."""
     by_topic: _builtins.bool
-    """Answers with `topics` instead of `logs`, all in one page. That is much cheaper. Ignored before 0.21."""
+    """Answers with `topics` instead of `logs`, all in one page. That is much cheaper."""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """none: all"""
@@ -937,7 +935,7 @@ class LogInfo(_message.Message):
     tier_bytes: _builtins.int
     """The size of the partition's tier. The fields above describe only the local disk. The newest records may be in both."""
     total_bytes: _builtins.int
-    """About the size of all records that can be read, from the disk or the tier, each counted once. Absent before 0.19."""
+    """About the size of all records that can be read, from the disk or the tier, each counted once."""
     producer_bytes: _builtins.int
     """The space of the request ids and idempotent producers that it remembers, also of records that are deleted."""
     def __init__(
@@ -1243,11 +1241,9 @@ class CheckDowntimeResponse(_message.Message):
     UNDER_MIN_ISR_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
     reserved_ms: _builtins.int
-    """The node must be stopped within this time. 0: nothing was reserved. Absent: the answering node is too old for
-    reservations.
-    """
+    """The node must be stopped within this time. 0: nothing was reserved."""
     caveat: _builtins.str
-    """a text on which guarantees of `reserve` older nodes prevent"""
+    """what the reservation cannot guarantee, if anything"""
     @_builtins.property
     def objections(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The reasons why it should not go offline now: partitions that would be unavailable or refuse writes, voters, and

@@ -237,7 +237,7 @@ class ClusterServiceServicer(object):
 
     def SetCopyThrottle(self, request, context):
         """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
-        files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
+        files. It also applies to moves in progress, and stays until it is reset.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -81,7 +81,7 @@ class ClusterServiceStub:
     """
     SetCopyThrottle: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.SetCopyThrottleRequest, _cluster_service_pb2.SetCopyThrottleResponse]
     """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
-    files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
+    files. It also applies to moves in progress, and stays until it is reset.
     """
 
 @_typing.type_check_only
@@ -137,7 +137,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     SetCopyThrottle: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.SetCopyThrottleRequest, _cluster_service_pb2.SetCopyThrottleResponse]  # type: ignore[assignment]
     """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
-    files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
+    files. It also applies to moves in progress, and stays until it is reset.
     """
 
 class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -286,7 +286,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.SetCopyThrottleResponse, _abc.Awaitable[_cluster_service_pb2.SetCopyThrottleResponse]]:
         """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
-        files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
+        files. It also applies to moves in progress, and stays until it is reset.
         """
 
 def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -85,7 +85,7 @@ class ConsumeStart(_message.Message):
     """
     takes_undecided: _builtins.bool
     """With READ_COMMITTED, a leader reads on to the high watermark. It hides only the transactions that are aborted, so the
-    client must leave out the undecided ones, which DescribeLogEnds lists. Nodes before version 0.19 ignore it.
+    client must leave out the undecided ones, which DescribeLogEnds lists.
     """
     def __init__(
         self,
@@ -517,7 +517,7 @@ class FoundOffset(_message.Message):
     leader_epoch: _builtins.int
     compacted_below: _builtins.int
     """For the latest offset of a compacted topic: each record that has made compaction remove another one is below this
-    offset. A reader that has stopped earlier may lack keys. It is 0 for nodes before version 0.19.
+    offset. A reader that has stopped earlier may lack keys.
     """
     tombstones_below: _builtins.int
     """Likewise: tombstones below this offset may be gone. If it changes while a reader is below it, or the leader does, the
@@ -653,7 +653,7 @@ class SubscribeRequest(_message.Message):
     @_builtins.property
     def keepalive_interval(self) -> _duration_pb2.Duration:
         """Send an empty response after this long without one, so that no proxy ends the stream as idle. From 1 s to 12 h.
-        Absent: never. Nodes before version 0.16 ignore it.
+        Absent: never.
         """
 
     def __init__(

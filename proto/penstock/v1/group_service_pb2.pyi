@@ -91,7 +91,7 @@ class _OffsetOriginEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OffsetOr
     """a mirror, when the group moved"""
 
 class OffsetOrigin(_OffsetOrigin, metaclass=_OffsetOriginEnumTypeWrapper):
-    """Who has committed an offset. Nodes before version 0.14 do not report it."""
+    """Who has committed an offset."""
 
 OFFSET_ORIGIN_UNSPECIFIED: OffsetOrigin.ValueType  # 0
 OFFSET_ORIGIN_HERE: OffsetOrigin.ValueType  # 1

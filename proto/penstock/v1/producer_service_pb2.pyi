@@ -120,8 +120,7 @@ class PartitionBatch(_message.Message):
     @_builtins.property
     def requests(self) -> Global___RequestBatches:
         """Instead of `batch`: batches that have request ids. They need acks ALL, and no expected_offset. They keep their order
-        with other batches of the partition only if those are answered before, or sent after their answer. Nodes before
-        version 0.19 refuse this with INVALID_BATCH.
+        with other batches of the partition only if those are answered before, or sent after their answer.
         """
 
     def __init__(
@@ -220,10 +219,10 @@ class ProduceResponse(_message.Message):
     throttle_time_ms: _builtins.int
     """If not 0, the client has exceeded a quota, and the node reads nothing more from this stream for this long."""
     quota: _builtins.str
-    """The name of that quota, such as producer_byte_rate. Nodes before version 0.5 do not set it."""
+    """The name of that quota, such as producer_byte_rate."""
     queue_time_ms: _builtins.int
     """If not 0, the node is overloaded, and expects a large request to wait about this long. Buffer no more records than
-    were acknowledged recently, or they will expire. Nodes before version 0.10 do not set it.
+    were acknowledged recently, or they will expire.
     """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchResult]: ...

@@ -141,9 +141,7 @@ class TakeRequest(_message.Message):
     response has no jobs, and `suspect` is set.
     """
     watch: _builtins.bool
-    """Lease nothing, and answer when there may be jobs to take or when `wait` is over. Set it only after an answer with
-    `can_watch`, since a node before 0.21 ignores it.
-    """
+    """Lease nothing, and answer when there may be jobs to take or when `wait` is over."""
     batch: _builtins.bool
     """Set if the worker does the jobs of one or several responses together. It then gets suspects in batches too."""
     needs_more: _builtins.bool
@@ -220,11 +218,11 @@ class TakeResponse(_message.Message):
     queue_id: _builtins.int
     """for later calls; a queue that is created again has another id"""
     max_deliveries: _builtins.int
-    """the queue's setting; see Job.lost_deliveries. 0: an older node"""
+    """the queue's setting; see Job.lost_deliveries"""
     has_dead_letter_topic: _builtins.bool
     """false: a job that is given up may be dropped, since a node is older than 0.22"""
     can_watch: _builtins.bool
-    """this node and the coordinator know TakeRequest.watch"""
+    """always true; clients of 0.21 ask for it"""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """about 1 MiB at most, or a single one"""
@@ -973,9 +971,7 @@ class DescribeQueueResponse(_message.Message):
     WORKERS_FIELD_NUMBER: _builtins.int
     KNOWS_WORKERS_FIELD_NUMBER: _builtins.int
     knows_workers: _builtins.bool
-    """False in the first 10 s after the coordinator has changed, when workers without jobs may be missing. Absent: a
-    coordinator before 0.21.
-    """
+    """False in the first 10 s after the coordinator has changed, when workers without jobs may be missing."""
     @_builtins.property
     def summary(self) -> Global___QueueSummary: ...
     @_builtins.property
@@ -1129,7 +1125,7 @@ class ListLeasesResponse(_message.Message):
     ALL_OPEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
     all_open: _builtins.bool
-    """as asked, unless the node is too old"""
+    """as asked"""
     @_builtins.property
     def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___JobLease]:
         """by topic, partition and offset"""

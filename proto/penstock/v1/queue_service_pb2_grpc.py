@@ -137,7 +137,7 @@ class QueueServiceServicer(object):
 
     def Work(self, request_iterator, context):
         """Take as a stream, which costs the node less. Each request is checked and answered like a call of Take, one after
-        the other. An error ends the stream. The node sends its headers at once; one before 0.19 says UNIMPLEMENTED.
+        the other. An error ends the stream. The node sends its headers at once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -39,7 +39,7 @@ class QueueServiceStub:
     """Leases jobs. Answered when the leases are durable. The first call creates the queue, with the default settings."""
     Work: _grpc.StreamStreamMultiCallable[_queue_service_pb2.TakeRequest, _queue_service_pb2.TakeResponse]
     """Take as a stream, which costs the node less. Each request is checked and answered like a call of Take, one after
-    the other. An error ends the stream. The node sends its headers at once; one before 0.19 says UNIMPLEMENTED.
+    the other. An error ends the stream. The node sends its headers at once.
     """
     Settle: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.SettleRequest, _queue_service_pb2.SettleResponse]
     """Reports the outcome of jobs. Answered when that is durable. It may be repeated."""
@@ -88,7 +88,7 @@ class QueueServiceAsyncStub(QueueServiceStub):
     """Leases jobs. Answered when the leases are durable. The first call creates the queue, with the default settings."""
     Work: _aio.StreamStreamMultiCallable[_queue_service_pb2.TakeRequest, _queue_service_pb2.TakeResponse]  # type: ignore[assignment]
     """Take as a stream, which costs the node less. Each request is checked and answered like a call of Take, one after
-    the other. An error ends the stream. The node sends its headers at once; one before 0.19 says UNIMPLEMENTED.
+    the other. An error ends the stream. The node sends its headers at once.
     """
     Settle: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.SettleRequest, _queue_service_pb2.SettleResponse]  # type: ignore[assignment]
     """Reports the outcome of jobs. Answered when that is durable. It may be repeated."""
@@ -146,7 +146,7 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_queue_service_pb2.TakeResponse], _abc.AsyncIterator[_queue_service_pb2.TakeResponse]]:
         """Take as a stream, which costs the node less. Each request is checked and answered like a call of Take, one after
-        the other. An error ends the stream. The node sends its headers at once; one before 0.19 says UNIMPLEMENTED.
+        the other. An error ends the stream. The node sends its headers at once.
         """
 
     @_abc_1.abstractmethod

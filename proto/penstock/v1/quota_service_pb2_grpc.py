@@ -85,7 +85,7 @@ class QuotaServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AlterPrefixQuota(self, request, context):
-        """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22.
+        """Sets and removes limits of one prefix, atomically. It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

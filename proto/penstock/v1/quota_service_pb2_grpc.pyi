@@ -43,7 +43,7 @@ class QuotaServiceStub:
     prefixes whose topics it may describe.
     """
     AlterPrefixQuota: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.AlterPrefixQuotaRequest, _quota_service_pb2.AlterPrefixQuotaResponse]
-    """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22."""
+    """Sets and removes limits of one prefix, atomically. It may be repeated."""
 
 @_typing.type_check_only
 class QuotaServiceAsyncStub(QuotaServiceStub):
@@ -60,7 +60,7 @@ class QuotaServiceAsyncStub(QuotaServiceStub):
     prefixes whose topics it may describe.
     """
     AlterPrefixQuota: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.AlterPrefixQuotaRequest, _quota_service_pb2.AlterPrefixQuotaResponse]  # type: ignore[assignment]
-    """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22."""
+    """Sets and removes limits of one prefix, atomically. It may be repeated."""
 
 class QuotaServiceServicer(metaclass=_abc_1.ABCMeta):
     """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
@@ -98,6 +98,6 @@ class QuotaServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _quota_service_pb2.AlterPrefixQuotaRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_quota_service_pb2.AlterPrefixQuotaResponse, _abc.Awaitable[_quota_service_pb2.AlterPrefixQuotaResponse]]:
-        """Sets and removes limits of one prefix, atomically. It may be repeated. It needs feature level 22."""
+        """Sets and removes limits of one prefix, atomically. It may be repeated."""
 
 def add_QuotaServiceServicer_to_server(servicer: QuotaServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -27,7 +27,7 @@ if _version_not_supported:
 
 class RestorePointServiceStub(object):
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
-    answers for the partitions that it leads, and forwards nothing. Nodes before version 0.19 do not have this service.
+    answers for the partitions that it leads, and forwards nothing.
     """
 
     def __init__(self, channel):
@@ -65,7 +65,7 @@ class RestorePointServiceStub(object):
 
 class RestorePointServiceServicer(object):
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
-    answers for the partitions that it leads, and forwards nothing. Nodes before version 0.19 do not have this service.
+    answers for the partitions that it leads, and forwards nothing.
     """
 
     def PauseCommits(self, request, context):
@@ -143,7 +143,7 @@ def add_RestorePointServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class RestorePointService(object):
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
-    answers for the partitions that it leads, and forwards nothing. Nodes before version 0.19 do not have this service.
+    answers for the partitions that it leads, and forwards nothing.
     """
 
     @staticmethod

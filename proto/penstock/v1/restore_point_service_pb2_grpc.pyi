@@ -28,7 +28,7 @@ GRPC_VERSION: str
 
 class RestorePointServiceStub:
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
-    answers for the partitions that it leads, and forwards nothing. Nodes before version 0.19 do not have this service.
+    answers for the partitions that it leads, and forwards nothing.
     """
 
     @_typing.overload
@@ -52,7 +52,7 @@ class RestorePointServiceStub:
 @_typing.type_check_only
 class RestorePointServiceAsyncStub(RestorePointServiceStub):
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
-    answers for the partitions that it leads, and forwards nothing. Nodes before version 0.19 do not have this service.
+    answers for the partitions that it leads, and forwards nothing.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -72,7 +72,7 @@ class RestorePointServiceAsyncStub(RestorePointServiceStub):
 
 class RestorePointServiceServicer(metaclass=_abc_1.ABCMeta):
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
-    answers for the partitions that it leads, and forwards nothing. Nodes before version 0.19 do not have this service.
+    answers for the partitions that it leads, and forwards nothing.
     """
 
     @_abc_1.abstractmethod

@@ -119,8 +119,7 @@ class TopicConfig(_message.Message):
     @_builtins.property
     def explicit(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the settings that were set explicitly, even to their default, because Kafka's tools show the
-        difference. They are stored from feature level 10 on. Kafka's settings that have no effect here are listed as
-        `name=value`.
+        difference. Kafka's settings that have no effect here are listed as `name=value`.
         """
 
     @_builtins.property
@@ -597,7 +596,7 @@ class AddPartitionsRequest(_message.Message):
     """As in AlterTopicRequest. Needed while the topic is mirrored."""
     @_builtins.property
     def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaAssignment]:
-        """The nodes of each added partition. If this is empty, or below feature level 12, the controller places them."""
+        """The nodes of each added partition. If this is empty, the controller places them."""
 
     def __init__(
         self,

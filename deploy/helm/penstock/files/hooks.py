@@ -241,8 +241,6 @@ def lost_rights() -> list[str]:
     answer = penstock("cluster", "restart-check", "1", "--dry-run")
     if "error" in answer:
         said = answer["error"].get("message", "nothing")
-        if "--dry-run" in said:  # an image that is too old to take rights away
-            return []
         advice = "With access control, set restart.tokenSecret"
         return [f"the cluster could not be asked whether somebody loses rights: {said}. {advice}"]
     return list(answer.get("after_upgrade", ()))

@@ -1,13 +1,4 @@
 {{- $name := include "penstock.name" . }}
-{{- /* Pods of a chart before 0.16 read this at each start. It stays as it is, and Helm would delete it if it were left out. */}}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "node.toml" "" }}
-apiVersion: v1
-kind: ConfigMap
-metadata: {{- include "penstock.metadata" (dict "root" $ "suffix" "") | nindent 2 }}
-data:
-  node.toml: {{ toJson . }}
----
-{{- end }}
 {{- /* Not part of the configuration, so that neither the time nor more replicas restart a pod. */}}
 {{- $founding := print $name "-founding" }}
 {{- $until := .Values.newClusterUntil }}

@@ -118,7 +118,7 @@ def _first_member_id(commit: OffsetCommitValue) -> str:
 def _first_commit_ms(commit: OffsetCommitValue) -> int:
     """Return when the partition was first committed, or 0 if that may have been in another cluster.
 
-    Older nodes do not store the time. Then a member's commit stands for it, as the history shows that member's run.
+    Old records lack the time. Then a member's commit stands for it, as the history shows that member's run.
     """
     if commit.origin:
         return 0

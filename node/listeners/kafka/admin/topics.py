@@ -65,7 +65,6 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import topic_name_problem
 from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import ASSIGNMENT_LEVEL, check_level
 from penstock.raft.metadata.topic_config import from_proto
 from penstock.v1 import topic_service_pb2 as pb
 
@@ -199,10 +198,6 @@ async def _add(
                 validate_only=request.validate_only,
                 assignments=[_assignment(one.broker_ids) for one in topic.assignments or ()],
             )
-            # An older controller would ignore the assignments, so raise the feature level (like metadata.version).
-            if addition.assignments and context.services.image.feature_level < ASSIGNMENT_LEVEL:
-                check_level(context.services.image, ASSIGNMENT_LEVEL)
-                await controller.require_level(ASSIGNMENT_LEVEL, timeout_s)
             response = await controller.add_partitions(addition, timeout_s)
     except PenstockError as error:
         return CreatePartitionsTopicResult(topic.name, _code_of_adding(topic, error), in_kafkas_words(error))

@@ -77,7 +77,6 @@ from penstock.node.listeners.kafka.wire import KafkaDecodeError
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_MEMBER_ID
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import OWN_ASSIGNOR_LEVEL, all_support
 
 MEMBER_ID_REQUIRED_SINCE = 4
 NO_GENERATION = 0
@@ -229,7 +228,7 @@ async def _join(request: JoinGroupRequest, context: RequestContext) -> JoinGroup
     """Let a consumer join a group in which the server assigns. Return None once the members are to assign."""
     members, protocol = members_at(context, request.group_id), _consumer_protocol(request)
     try:
-        if not _server_assigns(request, members, context):
+        if not _server_assigns(request, members):
             if not members.core.group.members:
                 return None
             if generation := await _vacate(request, members, context):
@@ -246,17 +245,13 @@ async def _join(request: JoinGroupRequest, context: RequestContext) -> JoinGroup
     return _joined(request, protocol, generation)
 
 
-def _assignors(request: JoinGroupRequest, context: RequestContext) -> list[str]:
-    """Return the assignors that count. An older node could not coordinate a group that prefers its own to ours."""
-    names = [protocol.name for protocol in request.protocols]
-    if all_support(context.services.image, OWN_ASSIGNOR_LEVEL):
-        return names
-    return [name for name in names if name in ASSIGNORS] or names
+def _assignors(request: JoinGroupRequest) -> list[str]:
+    return [protocol.name for protocol in request.protocols]
 
 
-def _server_assigns(request: JoinGroupRequest, members: KafkaGroupMembers, context: RequestContext) -> bool:
+def _server_assigns(request: JoinGroupRequest, members: KafkaGroupMembers) -> bool:
     """Return whether the server assigns. While that is undecided, it does for the members that name its assignors."""
-    assigner = members.assigner(request.member_id, _assignors(request, context))
+    assigner = members.assigner(request.member_id, _assignors(request))
     return assigner is Assigner.SERVER or (assigner is Assigner.UNDECIDED and _consumer_protocol(request) is not None)
 
 
@@ -287,12 +282,9 @@ async def _vacate(request: JoinGroupRequest, members: KafkaGroupMembers, context
             return member.classic.on_joined(view, reads, joining.number)
         if members.is_vacated or members.now_ms() >= choice_ms:
             choice_ms = members.now_ms() + CHOICE_MS
-            if _server_assigns(request, members, context):
+            if _server_assigns(request, members):
                 return 0
-            if (
-                members.is_vacated
-                and members.assigner(member.member_id, _assignors(request, context)) is Assigner.MEMBERS
-            ):
+            if members.is_vacated and members.assigner(member.member_id, _assignors(request)) is Assigner.MEMBERS:
                 break
         if members.now_ms() >= deadline_ms:
             raise PenstockError(Reason.COORDINATOR_LOADING, "other members have yet to give up their partitions")
@@ -314,7 +306,7 @@ async def _admit(
     request: JoinGroupRequest, joining: MemberJoinRequest, members: KafkaGroupMembers, context: RequestContext
 ) -> KafkaGroupMember:
     member = await members.join(joining, context.connection)
-    member.classic.assignors, member.classic.must_join = _assignors(request, context), False
+    member.classic.assignors, member.classic.must_join = _assignors(request), False
     return member
 
 

@@ -46,7 +46,6 @@ from penstock.node.listeners.kafka.records.sequences import (
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
 from penstock.node.network.heavy_work import LONG_US
 from penstock.node.partitions import AppendRequest, AppendResult, Partition
-from penstock.node.partitions.batch_formats import takes_kafka_batches
 from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.threads import Work, in_thread
@@ -100,12 +99,10 @@ class _ProducedPartitionBatch(NamedTuple):
     """The batch's producer, sequence and connection, or None if it has no producer id."""
 
 
-def _check_request(acks: int, image: MetadataImage) -> None:
+def _check_request(acks: int) -> None:
     """Raise the errors that apply to the whole request, whatever its topics are."""
     if acks not in ACKS:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"acks is {acks}, not one of 0, 1, -1")
-    if not takes_kafka_batches(image):  # the client then sends Metadata, which raises the feature level
-        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the cluster does not take batches of Kafka's clients yet")
 
 
 def _writable(services: HandlerDependencies, topic_id: bytes, index: int) -> Partition:
@@ -272,7 +269,7 @@ class _DelayedProduce:
 
     def _topic_or_error(self, name: str | bytes) -> TopicInfo | PenstockError:
         try:
-            _check_request(self._request.acks, self._services.image)
+            _check_request(self._request.acks)
             return topic_of(self._context, name)
         except PenstockError as error:
             return error.with_traceback(None)  # avoids a reference cycle with the frames that hold the error

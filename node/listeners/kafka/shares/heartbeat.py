@@ -39,7 +39,6 @@ _CODES = {
     Reason.STALE_GENERATION: ErrorCode.FENCED_MEMBER_EPOCH,
     Reason.INVALID_QUEUE_NAME: ErrorCode.GROUP_ID_NOT_FOUND,
     Reason.UNKNOWN_QUEUE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # deleted at this moment
-    Reason.UNSUPPORTED: ErrorCode.COORDINATOR_NOT_AVAILABLE,  # until all nodes are upgraded
 }
 
 

@@ -52,7 +52,7 @@ class ListConditionsResponse(_message.Message):
 
     @_builtins.property
     def access(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessReport]:
-        """one for each node whose answer is merged here. None from nodes before 0.20"""
+        """one for each node whose answer is merged here"""
 
     def __init__(
         self,

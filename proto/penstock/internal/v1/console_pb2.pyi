@@ -434,10 +434,7 @@ class NodeMeasure(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     BROKER_FIELD_NUMBER: _builtins.int
     FIGURES_FIELD_NUMBER: _builtins.int
-    IS_OLDER_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
-    is_older: _builtins.bool
-    """its version has no figures, so it was not asked"""
     @_builtins.property
     def broker(self) -> _cluster_service_pb2.Broker:
         """absent: the metadata does not have it"""
@@ -452,11 +449,10 @@ class NodeMeasure(_message.Message):
         node_id: _builtins.int = ...,
         broker: _cluster_service_pb2.Broker | None = ...,
         figures: _figures_pb2.GetFiguresResponse | None = ...,
-        is_older: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker", "figures", b"figures"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker", "figures", b"figures", "is_older", b"is_older", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker", "figures", b"figures", "node_id", b"node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -335,7 +335,7 @@ class RegisterRequest(_message.Message):
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     previous_node_epoch: _builtins.int
     """The epoch of the node's latest registration that it knows of, or 0. If that is not the current one, the request may
-    be a delayed one, and has no effect. Older versions do not set this field.
+    be a delayed one, and has no effect.
     """
     wall_time_ms: _builtins.int
     """as in HeartbeatRequest"""
@@ -623,9 +623,7 @@ class HeartbeatResponse(_message.Message):
     clocks_disagree: _builtins.bool
     """no majority is near that median, so no clock can be called wrong"""
     median_high_ms: _builtins.int
-    """The upper median of the clocks, for use in timestamps. It is a separate field because older versions would treat it
-    as agreed if it were in wall_time_ms.
-    """
+    """The upper median of the clocks, for use in timestamps. Unlike wall_time_ms, it is no agreed time."""
     @_builtins.property
     def id_grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___TransactionalIdGrant]:
         """empty until all coordinators have reported"""
@@ -1202,7 +1200,7 @@ class AllocateProducerIdsRequest(_message.Message):
     ORIGINS_FIELD_NUMBER: _builtins.int
     count: _builtins.int
     at_least: _builtins.int
-    """instead of count: the ids below this are never given out; feature level 19"""
+    """instead of count: the ids below this are never given out"""
     @_builtins.property
     def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """with at_least: as in AllocateProducerIds"""

@@ -150,7 +150,7 @@ class LogSizes(_message.Message):
 
     @_builtins.property
     def total_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """likewise, with the records that only the tier has. Empty before 0.19"""
+        """likewise, with the records that only the tier has"""
 
     def __init__(
         self,

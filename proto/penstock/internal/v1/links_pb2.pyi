@@ -94,13 +94,11 @@ class LinkReport(_message.Message):
     age_ms: _builtins.int
     """the age of a relayed report; other ages count from its creation"""
     unfit_weight: _builtins.int
-    """how bad `unfit` is. 0, as from older versions: the worst"""
+    """how bad `unfit` is. 0: the worst"""
     @_builtins.property
     def failing(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailingLink]: ...
     @_builtins.property
-    def work(self) -> Global___WorkReport:
-        """absent before version 0.19"""
-
+    def work(self) -> Global___WorkReport: ...
     def __init__(
         self,
         *,

@@ -151,7 +151,7 @@ class CommitValue(_message.Message):
     """who made that commit; absent: member_id"""
     @_builtins.property
     def former(self) -> _containers.RepeatedCompositeFieldContainer[Global___FormerCommit]:
-        """the latest first; versions before 0.20 ignore it"""
+        """the latest first"""
 
     def __init__(
         self,

@@ -80,7 +80,7 @@ class WorkerCall(_message.Message):
     yield_ms: _builtins.int
     busy: _builtins.bool
     watch: _builtins.bool
-    """with max_jobs 0, so that an older coordinator answers at once"""
+    """with max_jobs 0"""
     batch: _builtins.bool
     needs_more: _builtins.bool
     @_builtins.property

@@ -10,10 +10,10 @@ export const nodeLink = (id, text = `Node ${id}`, props = {}) => h("a", { href: 
 export const clientAddress = ({ host, port }) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
 
 /** Return [text, kind] of a node's state. Without a controller the metadata stands still, so it counts whether the node answers. */
-export function stateOf({ broker, figures, is_older: isOlder }) {
-  if (!figures && !isOlder) return broker?.fenced ? ["down", "bad"] : ["no answer", "bad"];
+export function stateOf({ broker, figures }) {
+  if (!figures) return broker?.fenced ? ["down", "bad"] : ["no answer", "bad"];
   if (broker?.fenced) return ["fenced", "bad"];
-  if (figures && !figures.serving) return ["does not serve", "bad"];
+  if (!figures.serving) return ["does not serve", "bad"];
   return broker?.draining ? ["draining", "warn"] : ["serves", "good"];
 }
 

@@ -73,7 +73,7 @@ function tilesOf(node, controller) {
   const usage = node.figures?.usage;
   const role = node.node_id === controller ? "controller" : node.broker?.voter ? "voter" : node.broker ? "observer" : "";
   return [
-    tile("State", badge(...stateOf(node)), node.is_older ? `${role}; its version tells no figures` : role),
+    tile("State", badge(...stateOf(node)), role),
     tile("Store", known(usage?.store_used_bytes, bytes), capacityOf(node)),
     tile("Free on its disk", known(usage?.disk_free_bytes, bytes), usage ? `the store's files take ${bytes(usage.store_disk_bytes)}` : ""),
     tile("Memory", known(usage?.resident_bytes, bytes), usage ? `started ${duration(Number(usage.uptime_ms))} ago` : ""),
