@@ -39,7 +39,6 @@ from penstock.protocol.address import canonical, grpc_target
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.protocol.keepalive import FIXED_WINDOW
 from penstock.protocol.stream_status import StreamEndStatus
-from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION
 from penstock.raft import messages
 from penstock.raft.addressee import NodeAddressee, addressed
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
@@ -92,7 +91,8 @@ class HandshakeError(Exception):
 class PeerSendQueue:
     """Messages to be sent on one stream. `count` runs on the consensus thread, everything else on the event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, takes_parts: bool) -> None:
+        self.takes_parts = takes_parts  # as the peer's greeting says
         self._waiting: deque[tuple[raft_pb2.RaftMessage, int]] = deque()
         self._ready = asyncio.Event()
         self._is_silent = False  # nothing was sent for so long that a keepalive is due
@@ -312,7 +312,7 @@ class OutboundPeerStream:
         self._misses = 0
         if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
             log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
-        queue, silence = PeerSendQueue(), StreamIdleTimer()
+        queue, silence = PeerSendQueue(takes_parts=greeting.hello.takes_parts), StreamIdleTimer()
         self._transport.opened(self.peer, queue)
         try:
             await _first_of(queue.run(write, KEEPALIVE_S), read(), silence.watch())
@@ -367,7 +367,7 @@ class RaftTransport:
             queue = self._queues.get(peer)
             if queue is not None:
                 record = messages.encode(message)
-                for part in split(record) if record.ByteSize() > PART_BYTES else (record,):
+                for part in split(record) if queue.takes_parts and record.ByteSize() > PART_BYTES else (record,):
                     size = part.ByteSize()
                     queue.count(size)
                     encoded.append((queue, part, size))
@@ -468,8 +468,6 @@ class RaftTransport:
             raise HandshakeError(f"{text}: run the same version of Penstock on both")
         if hello.cluster_id != cluster:
             raise HandshakeError(f"the peer belongs to cluster {hello.cluster_id!r}, but this node to {cluster!r}")
-        if not hello.takes_parts:
-            raise HandshakeError(f"the peer runs a version before {OLDEST_VERSION}: {FULL_STOP}")
         if hello.to_node != node:
             raise HandshakeError(f"the peer wants to reach node {hello.to_node}, but this is node {node}")
         # `peer` is None for an inbound stream, which any other node may open.
@@ -578,7 +576,7 @@ class RaftTransport:
                     self._refused = str(error)
                 code = _TWIN if isinstance(error, TwinError) else grpc.StatusCode.FAILED_PRECONDITION
                 await context.abort(code, str(error))
-            queue = PeerSendQueue()
+            queue = PeerSendQueue(takes_parts=first.hello.takes_parts)
             await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting, queue), context)
 
     async def _serve_admitted(self, inbound: InboundPeerStream, context: Any) -> None:

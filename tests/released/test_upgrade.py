@@ -1,38 +1,31 @@
-"""A cluster of a released version is upgraded node by node, while applications of both versions use it."""
+"""Clusters of released versions are upgraded: node by node from 0.21, and with a full stop from earlier ones."""
 
 import asyncio
 import contextlib
 import json
 import os
 import sys
-import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
-from uuid import uuid4
 
-import grpc
 import pytest
 
-from penstock.client import Admin
+from penstock.client import Admin, Producer
+from penstock.client.cli import run
 from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.protocol.calls import answer_of
-from penstock.protocol.errors import PenstockError
-from penstock.v1.topic_service_pb2 import CreateTopicRequest
-from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
+from penstock.raft.metadata.command import OLDEST_LEVEL
 from tests.cluster.conftest import CALM
-from tests.cluster.groups.grouping import Nodes, failure_of
-from tests.cluster.mirrors.mirror_calls import Mirrored
 from tests.cluster.queues.queueing import OK, raw_queue
 from tests.cluster.reading import healthy, read_all
 from tests.cluster.writing import check
 from tests.nodes import running
 from tests.released.released_code import unpack_code
-from tests.released.releases import RELEASES, SINCE_MIRRORS, SINCE_TIERS
+from tests.released.releases import RELEASES
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
@@ -40,6 +33,9 @@ pytestmark = pytest.mark.long
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
 STOP_S = 90.0
+V0_21 = "2d4ce9af"
+V0_12, V0_20 = "ab8de40", "bfca847"
+BEFORE_0_21 = RELEASES[: RELEASES.index(V0_20) + 1]
 Work = Callable[[str], Awaitable[list[str]]]
 """Sends a word to all applications, and gives their answers."""
 
@@ -119,94 +115,159 @@ async def upgrade(cluster: DevCluster, work: Work, node_id: int) -> None:
     await start(cluster, node_id, PENSTOCKD)
 
 
-async def go_back(cluster: DevCluster, work: Work, node_id: int, former: Sequence[str]) -> None:
-    """The former version refuses the migrated store, and copies everything to an empty disk."""
-    await stop(cluster, work, node_id)
-    store = cluster.data_dir(node_id) / "store"
-    before = await asyncio.to_thread(digests, store)
-    with pytest.raises(DevClusterError, match=r"has format 6, .* up to \d; start it with the version that wrote"):
-        await start(cluster, node_id, former)
-    assert await asyncio.to_thread(digests, store) == before
-    await asyncio.to_thread(cluster.replace_disk, node_id)
-    await start(cluster, node_id, former)
-
-
-async def check_refusals(cluster: DevCluster) -> None:
-    """Queues and mirrors are refused while a node lacks them."""
-    async with raw_queue(cluster, create=False, letters=False) as queue:
-        with pytest.raises(PenstockError, match="UNSUPPORTED: this needs feature level 13"):
-            await queue.take()
-    async with Nodes(cluster) as nodes:  # a controller of the former version would make an ordinary topic
-        assert "needs feature level 14" in (await failure_of(Mirrored(nodes).create())).message
-
-
-async def check_level_15(cluster: DevCluster, *, is_reached: bool) -> None:
-    """Node 1 has today's version. A controller of the former one would make a topic without the setting."""
-    request = CreateTopicRequest(name=f"finished-{uuid4().hex}", config={"finished_retention_time": {}})
-    async with grpc.aio.insecure_channel(cluster.bootstrap.split(",")[0]) as channel:
-        with contextlib.nullcontext() if is_reached else pytest.raises(PenstockError, match="needs feature level 15"):
-            created = await answer_of(TopicServiceStub(channel).CreateTopic(request, timeout=STOP_S))
-            assert created.topic.config.HasField("finished_retention_time")
-
-
 async def do_a_job(cluster: DevCluster) -> None:
     async with raw_queue(cluster, create=False, letters=False) as queue:
         await queue.send(b"job")
         assert await queue.settle(await queue.take_exactly(1)) == [OK]
 
 
-def digests(store: Path) -> dict[Path, int]:
-    """Leaves out LMDB's table of readers, which each process starts anew."""
-    files = (file for file in store.rglob("*") if file.is_file() and file.name != "lock.mdb")
-    return {file: zlib.crc32(file.read_bytes()) for file in files}
+def program_of(release: str, tmp_path: Path) -> Sequence[str]:
+    return "env", f"PYTHONPATH={unpack_code(tmp_path / release, release)}", *PENSTOCKD
 
 
-@pytest.mark.parametrize(
-    "release", [*(pytest.param(older, marks=pytest.mark.nightly) for older in RELEASES[:-1]), RELEASES[-1]]
-)
-async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_place(
-    tmp_path: Path, release: str
+def cluster_of(release: str, tmp_path: Path) -> DevCluster:
+    return DevCluster.create(tmp_path / "cluster", make_plan(free_ports(6), limits=CALM), program_of(release, tmp_path))
+
+
+async def stop_all_and_start(cluster: DevCluster, program: Sequence[str], node_ids: Sequence[int] = (1, 2, 3)) -> None:
+    assert await asyncio.to_thread(cluster.stop, None, STOP_S) == []
+    cluster.program = program
+    cluster.start(node_ids)
+    await asyncio.to_thread(cluster.wait_serving, node_ids)
+
+
+async def level_of(cluster: DevCluster) -> int:
+    async with Admin(cluster.bootstrap) as admin:
+        return (await admin.describe_cluster()).feature_level
+
+
+async def command(cluster: DevCluster, *words: object) -> None:
+    assert await asyncio.to_thread(run, (*map(str, words), "-b", cluster.bootstrap)) == 0
+
+
+async def use_what_a_low_level_lacks(cluster: DevCluster, tmp_path: Path) -> None:
+    """Today's client needs no fallback at nodes of 0.21, whatever the level of their cluster."""
+    await command(cluster, "cluster", "status")
+    await command(cluster, "cluster", "restart-check", 1, "--dry-run")
+    await command(cluster, "backup", "create", tmp_path / "backup")
+    await command(cluster, "backup", "verify", tmp_path / "backup")
+    await do_a_job(cluster)
+
+
+@pytest.mark.parametrize("founder", [V0_12, pytest.param(V0_21, marks=pytest.mark.nightly)])
+async def test_no_application_notices_an_upgrade_from_0_21_and_every_record_stays_in_its_place(
+    tmp_path: Path, founder: str
 ) -> None:
-    released, today = str(unpack_code(tmp_path / "released", release)), os.environ.get("PYTHONPATH", "")
-    plan = make_plan(free_ports(6), limits=CALM)
-    former = ("env", f"PYTHONPATH={released}", *PENSTOCKD)
-    cluster = DevCluster.create(tmp_path / "cluster", plan, former)
+    cluster, former = cluster_of(founder, tmp_path), program_of(V0_21, tmp_path)
     with running(cluster):
+        if founder != V0_21:
+            await stop_all_and_start(cluster, former)
         async with AsyncExitStack() as stack:
             admin = await stack.enter_async_context(Admin(cluster.bootstrap))
             applications = {}
-            for topic, code in (("released", released), ("today", today)):
+            for topic, code in (("released", str(tmp_path / V0_21)), ("today", os.environ.get("PYTHONPATH", ""))):
                 await admin.create_topic(topic, partitions=3, replication_factor=3)
                 applications[topic] = await stack.enter_async_context(application(cluster, topic, code))
 
             async def work(word: str = "more") -> list[str]:
                 return await asyncio.gather(*(each.ask(word) for each in applications.values()))
 
-            async def has_uuid() -> bool:
-                return bool((await admin.describe_cluster()).cluster_uuid)
-
             await work()
-            for node_id in (1, 2):
+            await use_what_a_low_level_lacks(cluster, tmp_path)
+            described = await admin.describe_cluster()
+            assert (described.feature_level < OLDEST_LEVEL) == (founder != V0_21)
+            first, second, last = sorted(cluster.node_ids, key=lambda node_id: node_id == described.controller)
+            await upgrade(cluster, work, first)  # it asks a controller of 0.21 to raise the level
+            await upgrade(cluster, work, second)
+            assert await level_of(cluster) == OLDEST_LEVEL
+            await stop(cluster, work, second)
+            await start(cluster, second, former)  # 0.21 reads the disk that today's version has written
+            for node_id in (second, last):
                 await upgrade(cluster, work, node_id)
-                await work()
-            await check_level_15(cluster, is_reached=release in SINCE_TIERS)
-            if release in SINCE_MIRRORS:  # The former version reads the disk that today's has written.
-                await do_a_job(cluster)
-                await stop(cluster, work, 2)
-                await start(cluster, 2, former)
-            else:
-                await check_refusals(cluster)
-                await go_back(cluster, work, 2, former)  # possible while one node has the former version
-            await work()
-            assert await has_uuid() == (release in SINCE_MIRRORS)
-            for node_id in (2, 3):
-                await upgrade(cluster, work, node_id)
-                await work()
-            await poll_until(has_uuid)
-            await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")
-            await do_a_job(cluster)
-            await check_level_15(cluster, is_reached=True)
             await healthy(cluster)
             await work()
             for topic, told in zip(applications, await work("end"), strict=True):
                 await compare(cluster, topic, json.loads(told))
+
+
+async def write(cluster: DevCluster, topic: str, value: bytes) -> None:
+    async with Producer(cluster.bootstrap) as producer:
+        for partition in range(3):
+            await (await producer.send(topic, value, partition=partition))
+
+
+async def values_in(cluster: DevCluster, topic: str) -> list[list[bytes]]:
+    return [[value for _, value in rows] for rows in (await read_all(cluster.bootstrap, topic)).values()]
+
+
+async def fill(cluster: DevCluster, release: str, tmp_path: Path) -> None:
+    """Let the release's own client make the topic `t`, with the record `old` in each partition."""
+    script = f"""
+import asyncio
+from penstock.client import Admin, Producer
+async def main():
+    async with Admin({cluster.bootstrap!r}) as admin, Producer({cluster.bootstrap!r}) as producer:
+        await admin.create_topic("t", partitions=3, replication_factor=3)
+        for partition in range(3):
+            await (await producer.send("t", b"old", partition=partition))
+asyncio.run(main())
+"""
+    environment = os.environ | {"PYTHONPATH": str(tmp_path / release)}
+    process = await asyncio.create_subprocess_exec(sys.executable, "-P", "-c", script, env=environment)
+    assert await process.wait() == 0
+
+
+@pytest.mark.parametrize(
+    "release", [BEFORE_0_21[0], *(pytest.param(one, marks=pytest.mark.nightly) for one in BEFORE_0_21[1:])]
+)
+async def test_after_a_full_stop_the_others_serve_without_a_node_that_comes_late(tmp_path: Path, release: str) -> None:
+    with running(cluster_of(release, tmp_path)) as cluster:
+        former = cluster.program
+        await fill(cluster, release, tmp_path)
+        await asyncio.to_thread(cluster.stop, [3], STOP_S)  # the node that stops last may be a partition's only copy
+        await stop_all_and_start(cluster, PENSTOCKD, (1, 2))
+        await write(cluster, "t", b"new")
+        assert await values_in(cluster, "t") == [[b"old", b"new"]] * 3
+        assert await level_of(cluster) == OLDEST_LEVEL
+
+        cluster.program = former
+        cluster.start([3])
+
+        async def is_told() -> bool:
+            logs = "".join(cluster.log_path(node_id).read_text() for node_id in cluster.node_ids)
+            return "stop all nodes" in logs or "upgrade this node" in logs
+
+        await poll_until(is_told)
+        await asyncio.to_thread(cluster.kill, 3)
+        await start(cluster, 3, PENSTOCKD)
+        await healthy(cluster)
+        await do_a_job(cluster)
+
+
+@pytest.mark.nightly
+async def test_a_node_that_never_returns_after_a_full_stop_can_be_removed(tmp_path: Path) -> None:
+    release = BEFORE_0_21[0]  # its feature level knows neither changes of voters nor removals
+    with running(cluster_of(release, tmp_path)) as cluster:
+        await fill(cluster, release, tmp_path)
+        await asyncio.to_thread(cluster.stop, [3], STOP_S)
+        await stop_all_and_start(cluster, PENSTOCKD, (1, 2))
+        async with Admin(cluster.bootstrap) as admin:
+            (warning,) = (one for one in (await admin.health()).warnings if one.reason == "MIXED_VERSIONS")
+            assert "on [3]" in warning.message
+            await command(cluster, "cluster", "remove-voter", 3, "--wait")
+            await command(cluster, "topic", "alter", "t", "--replication-factor", 2, "--wait", "--yes")
+            await command(cluster, "broker", "decommission", 3)
+            assert [broker.node_id for broker in await admin.list_brokers()] == [1, 2]
+        assert await values_in(cluster, "t") == [[b"old"]] * 3
+
+
+async def test_a_single_new_node_in_a_running_cluster_of_0_20_says_what_to_do_and_can_go_back(tmp_path: Path) -> None:
+    with running(cluster_of(V0_20, tmp_path)) as cluster:
+        former, level = cluster.program, await level_of(cluster)
+        await fill(cluster, V0_20, tmp_path)
+        await asyncio.to_thread(cluster.stop, [3], STOP_S)
+        with pytest.raises(DevClusterError, match=r"nodes \[1, 2\] have a version before 0\.21.* stop all nodes"):
+            await start(cluster, 3, PENSTOCKD)
+        await start(cluster, 3, former)
+        await healthy(cluster)
+        assert (await level_of(cluster), await values_in(cluster, "t")) == (level, [[b"old"]] * 3)

@@ -13,11 +13,10 @@ import pytest
 
 from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition
 from penstock.client.backup.calls import cluster
-from penstock.client.backup.calls.leaders import BackupLeaders
 from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.create.log_saver import LogSaver
 from penstock.client.backup.create.progress import PacedLogReader
-from penstock.client.backup.create.restore_point import OLDER_NODES, RestorePointFinder
+from penstock.client.backup.create.restore_point import RestorePointFinder
 from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.errors import DamagedObjectError
 from penstock.client.backup.formats.backup_format import batches_in
@@ -27,11 +26,9 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.consumer.compaction_progress import CompactionProgress
-from penstock.client.network.failures import UnknownCallError
 from penstock.node.partitions import compaction_bounds
 from penstock.node.partitions.cleanup import policy
 from penstock.protocol.payload import check_payload
-from penstock.protocol.reasons import Reason
 from penstock.storage import LogBatch
 from tests.mutation import SourceMutant
 from tests.simulation.cluster.checks import records_of
@@ -380,21 +377,6 @@ async def a_topic_is_compacted_for_a_while(s):
 
 def test_a_topic_that_is_compacted_for_a_while_during_a_backup_keeps_its_keys():
     assert outcome_of(a_topic_is_compacted_for_a_while) == ([], KEPT[:1])
-
-
-async def an_older_node_compacts_past_the_end(s):
-    """It knows no restore points, so it takes no lease and does not tell how far it has compacted."""
-    s.patch(policy, "PAUSE_MS", 200)
-    s.patch(BackupLeaders, "call", mock.AsyncMock(side_effect=UnknownCallError(Reason.UNSUPPORTED, "unknown")))
-    config = {"cleanup_policy": "compact", "min_insync_replicas": 1}
-    await s.admin.create_topic(STATE, config=config, assignments=[[EXPOSED]])
-    await s.append(STATE, KEPT[0])
-    s.before(TopicSaver, "save", partial(compact_the_only_key, s))
-    return await s.back_up(STATE)
-
-
-def test_a_backup_of_an_older_node_catches_up_with_compaction():
-    assert outcome_of(an_older_node_compacts_past_the_end) == ([OLDER_NODES], KEPT[:1])
 
 
 async def consume_misses_a_tombstone(s):

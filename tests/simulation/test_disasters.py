@@ -21,8 +21,8 @@ def test_the_totals_are_exact_in_the_second_cluster(scene, fact):
     assert facts_of(scene)[f"{fact}, exact"]
 
 
-def test_a_backup_of_older_nodes_skips_no_work():
-    assert facts_of("older nodes")["restore, may repeat work"]
+def test_a_backup_without_a_pause_skips_no_work():
+    assert facts_of("no pause")["restore, may repeat work"]
 
 
 def test_a_restore_point_has_all_keys_while_compaction_runs():

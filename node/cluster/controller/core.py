@@ -22,7 +22,6 @@ from penstock.node.cluster.controller.election import (
 )
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
 from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentTracker
-from penstock.node.cluster.controller.registrations import FormerIncarnationIds
 from penstock.node.cluster.controller.upgrade import ClusterUpgrade
 from penstock.node.cluster.controller.usage_tally import PrefixUsageTally
 from penstock.protocol.errors import PenstockError
@@ -87,7 +86,6 @@ class ControllerCore:
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
         self._usage = PrefixUsageTally()
-        self.former_starts = FormerIncarnationIds()  # the start ids (one for each run of a node) of ended processes
         self._stopping: dict[int, int] = {}
         """The node_epoch of nodes that want to stop."""
         self._probing: dict[int, NodeSession] = {}

@@ -1,6 +1,5 @@
 """Plans the controller's commands by which nodes register, become Raft voters, or leave. It does no IO."""
 
-from collections import deque
 from collections.abc import Collection
 from dataclasses import replace
 
@@ -15,28 +14,7 @@ from penstock.raft.metadata.state import apply
 # ---- Creates the command for a node's registration, unless the request is late (rule 27 of replication-rules.md).
 #
 # A request names the node's previous registration. So a delayed request of a former process, or a duplicate, cannot
-# undo what has happened since: it names an earlier registration than the present one. A request also counts as late
-# if the sender's start id (a random id of each process) is known to be a former one.
-
-REMEMBERED_STARTS = 100
-"""The number of former start ids that are remembered for each node."""
-
-
-class FormerIncarnationIds:
-    """The start ids of processes that have ended, because a later process of the same node has named them."""
-
-    def __init__(self) -> None:
-        self._ids: dict[int, deque[bytes]] = {}
-
-    def note(self, registration: pb.Registration) -> None:
-        """Remember a request's former start ids. The last id is that of its own process, and the others are earlier."""
-        known = self._ids.setdefault(registration.node_id, deque(maxlen=REMEMBERED_STARTS))
-        former = [start_id for start_id in registration.start_ids if start_id != registration.start_ids[-1]]
-        known.extend(start_id for start_id in former if start_id not in known)
-
-    def are_of(self, registration: pb.Registration) -> bool:
-        """Return whether the request comes from a process that has ended."""
-        return bool(registration.start_ids) and registration.start_ids[-1] in self._ids.get(registration.node_id, ())
+# undo what has happened since: it names an earlier registration than the present one.
 
 
 class StaleRegistrationError(Exception):
@@ -48,7 +26,7 @@ class StaleRegistrationError(Exception):
 
 
 def registration_command(
-    image: MetadataImage, request: controller.RegisterRequest, voters: Collection[int], former: FormerIncarnationIds
+    image: MetadataImage, request: controller.RegisterRequest, voters: Collection[int]
 ) -> pb.MetadataCommand:
     """Return the command, valid for the node's present registration. Raises StaleRegistrationError.
 
@@ -58,12 +36,17 @@ def registration_command(
     registration = request.registration
     known = image.nodes.get(registration.node_id)
     present = 0 if known is None else known.node_epoch
-    if request.previous_node_epoch != present or former.are_of(registration):
+    if not follows(request, present):
         raise StaleRegistrationError(present)
     command = pb.RegisterNode(
         registration=registration, previous_node_epoch=present, voter=registration.node_id in voters
     )
     return pb.MetadataCommand(register_node=command)
+
+
+def follows(request: controller.RegisterRequest, present: int) -> bool:
+    """Return whether the request names the node's current registration."""
+    return request.previous_node_epoch == present
 
 
 # ---- Plans how nodes leave the cluster and its voters, or become voters, on request of operators.

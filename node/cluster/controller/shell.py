@@ -521,12 +521,10 @@ class Controller:
     async def register(self, request: pb.RegisterRequest, timeout_s: float) -> pb.RegisterResponse:
         """Register a node, and give it its node_epoch. A stale request has no effect, and gets the present epoch."""
         registration = request.registration
-        self._session_core().former_starts.note(registration)
 
         def plan(image: MetadataImage) -> metadata.MetadataCommand:
-            core = self._session_core()
-            core.check_registration(image, registration, self.clock())
-            return registration_command(image, request, self.raft.voters, core.former_starts)
+            self._session_core().check_registration(image, registration, self.clock())
+            return registration_command(image, request, self.raft.voters)
 
         replacement_commands: list[metadata.MetadataCommand] = []
         try:

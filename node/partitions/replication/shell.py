@@ -92,7 +92,7 @@ class FollowerSessionSender(Protocol):
 
     @property
     def serves_consumers(self) -> bool:
-        """Whether the follower's version serves consumers, and it was told how far they may read."""
+        """Whether the follower was told how far consumers may read."""
         ...
 
     def wake(self) -> None:

@@ -148,11 +148,10 @@ class LogStartStateSender:
     """
 
     def __init__(self, stream: FollowerStreamWriter, reader: LogStartStateReader, credit: int) -> None:
-        """`credit` is from the follower's first message. With 0, the follower accepts no portions."""
+        """`credit` is from the follower's first message."""
         self._stream = stream
         self._reader = reader
-        self._takes_portions = credit > 0
-        self._credit = asyncio.Semaphore(min(credit, SEED_CREDIT) or 1)
+        self._credit = asyncio.Semaphore(min(credit, SEED_CREDIT))
 
     def grant(self, credit: int) -> None:
         """Add credit for the portions that the follower has processed."""
@@ -173,12 +172,11 @@ class LogStartStateSender:
                 self._credit.release()
                 return
             start = seed.start_offset
-            if self._takes_portions and seed.producers:
+            if seed.producers:
                 add_producers(self._stream.outbox.seed_portions.add(slot=slot), seed.producers)
                 order.portions += 1
                 self._stream.wake()
             else:
-                add_producers(order, seed.producers)
                 self._credit.release()
         order.MergeFrom(seed_message(slot, seed._replace(producers=())))
         self._stream.outbox.seeds.append(order)
@@ -243,8 +241,8 @@ class FollowerSession:
 
     @property
     def serves_consumers(self) -> bool:
-        """Whether the follower's version serves consumers, and it was told how far they may read."""
-        return self._stream.serves_consumers and self.reported is not None and self.reported[_STABLE] is not None
+        """Whether the follower was told how far consumers may read."""
+        return self.reported is not None and self.reported[_STABLE] is not None
 
     def wake(self) -> None:
         """Check whether there is something to send."""
@@ -297,7 +295,6 @@ class FollowerStream:
         self.node_id = -1
         self.node_epoch = 0
         self.stream_number = 0
-        self.serves_consumers = False
         self._outbox: pb.ReplicateResponse | None = None
         self._dependencies = dependencies
         self._context = context
@@ -376,7 +373,6 @@ class FollowerStream:
             )
             await self._context.abort(grpc.StatusCode.FAILED_PRECONDITION, text)
         self.node_id, self.node_epoch, self.stream_number = hello.node_id, fields.node_epoch, hello.stream_number
-        self.serves_consumers = hello.serves_consumers
         self._debt_bytes = fields.hot_credit_bytes // DEBT_SHARE
         self.outbox.welcome.cluster_id = self._dependencies.cluster_id
         self.outbox.welcome.node_id = self._dependencies.node_id

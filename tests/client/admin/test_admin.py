@@ -21,7 +21,6 @@ from penstock.client import (
 )
 from penstock.client.clock import SystemClock
 from penstock.protocol.batch import NewRecord, build
-from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.client.conftest import HOUR_MS, with_clock
 from tests.client.reference_server import Cluster, PartitionLog
@@ -350,25 +349,3 @@ async def test_during_an_upgrade_a_broker_answers_that_knows_the_call(cluster: C
     cluster.of_an_older_version |= {1, 2}
     async with Admin(cluster.bootstrap()) as admin:
         assert (await admin.check_downtime(1)).objections == ("said by 3",)
-
-
-async def test_a_release_goes_on_from_an_older_broker_to_one_that_knows_it(cluster: Cluster) -> None:
-    cluster.of_an_older_version |= {1, 2}
-    async with Admin(cluster.brokers[1].address) as admin:
-        assert await admin.release_downtime(1)
-        cluster.of_an_older_version.add(3)
-        with pytest.raises(PenstockError, match="does not have this call"):
-            await admin.release_downtime(1)
-
-
-async def test_whether_a_node_of_an_older_cluster_may_stop_is_judged_here(cluster: Cluster) -> None:
-    cluster.of_an_older_version |= {1, 2, 3}
-    cluster.create("safe")
-    async with Admin(cluster.bootstrap()) as admin:
-        assert (await admin.check_downtime(1)).objections == ()
-        await admin.alter_topic("safe", {"min_insync_replicas": 3})
-        assert (await admin.check_downtime(1)).objections == (
-            "partition 0 of 'safe' would have fewer than 3 in-sync replicas",
-        )
-        with pytest.raises(InvalidRequestError, match="no node 9"):
-            await admin.check_downtime(9)

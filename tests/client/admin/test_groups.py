@@ -15,7 +15,6 @@ from penstock.client import (
     OffsetReset,
     OffsetsCommitted,
     OutcomeUnknownError,
-    PenstockError,
     Shift,
     Timestamp,
     TopicPartition,
@@ -274,10 +273,3 @@ async def test_methods_that_build_on_others_call_those_of_a_subclass(cluster: Cl
         for method in (admin.compact_store, admin.undrain_broker):
             with pytest.raises(PermissionError):
                 await method(1)
-
-
-async def test_an_older_node_cannot_delete_offsets(cluster: Cluster) -> None:
-    async with Admin(cluster.bootstrap()) as admin:
-        with pytest.raises(PenstockError, match=r"needs nodes of version 0\.20") as caught:
-            await admin.delete_offsets("g", topics=["orders"])
-    assert caught.value.reason is Reason.UNSUPPORTED

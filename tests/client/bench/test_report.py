@@ -120,7 +120,7 @@ def test_what_a_node_used_is_told_only_where_it_is_known() -> None:
         NodeResourceUsage(1, 1.0, 0.5, 7),
         NodeResourceUsage(2, None, None, 7, "was unreachable at the start"),
         NodeResourceUsage(3, None, None, 7, "was restarted"),
-        NodeResourceUsage(4, None, None, None, "unknown: an older version"),
+        NodeResourceUsage(4, None, None, None, "unreachable"),
         NodeResourceUsage(5, None, None, None, "unreachable"),
     ]
 

@@ -72,9 +72,6 @@ class Target:
     def promote_by_force(self):
         self._topic = replace(self._topic, mirror="")
 
-    async def check_support(self):
-        pass
-
     async def topics(self):
         return {"orders": self._topic}
 

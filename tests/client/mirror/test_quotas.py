@@ -1,16 +1,10 @@
 """Which quotas of prefixes a mirror sets and removes."""
 
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
-
 import pytest
 
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.quotas import MirroredTopics, QuotaPlan, copy_quotas, plan_quotas
+from penstock.client.mirror.quotas import MirroredTopics, QuotaPlan, plan_quotas
 from penstock.client.mirror.topics import TargetTopic, TopicSelection
-from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.mirror_setting import PROMOTED_FROM
-from penstock.protocol.reasons import Reason
 from penstock.v1.quota_service_pb2 import ListPrefixQuotasResponse, PrefixQuota
 
 pytestmark = pytest.mark.long
@@ -85,14 +79,3 @@ def test_a_prefix_with_a_promoted_topic_no_longer_follows(there):
 def test_a_hidden_quota_is_not_taken_for_a_removed_one():
     plan = plan_quotas(listed(is_partial=True), listed(("ads.", 2, "east ads.")), topics())
     assert (plan.changes, ["hides" in note for note in plan.notes]) == ([], [True])
-
-
-async def test_an_older_cluster_is_mentioned_only_if_a_quota_is_lost():
-    async def notes(there):
-        source = Mock(PenstockSource, admin=SimpleNamespace(prefix_quotas=AsyncMock(side_effect=[there])))
-        target = SimpleNamespace(prefix_quotas=AsyncMock(side_effect=unknown))
-        return (await copy_quotas(source, target, topics(), validate_only=False)).notes
-
-    unknown = UnknownCallError(Reason.UNSUPPORTED, "no such call")
-    assert await notes(unknown) == await notes(listed()) == []
-    assert [note.endswith("not copied: 'ads.', 'shop.'") for note in await notes(THERE)] == [True]

@@ -102,12 +102,6 @@ def test_the_operators_settings_replace_those_of_the_source():
     assert {"mirror", "restoring", "retention_bytes"}.isdisjoint(resets)
 
 
-def test_a_setting_that_an_older_cluster_lacks_is_reset_only_where_it_is_set():
-    for config, is_reset in (({}, False), ({"finished_retention_ms": 0}, True)):
-        present = TargetTopic("t", b"x", 1, 2, "", config=config_message(config))
-        assert ("finished_retention_time" in resets_for(config_message({}), present)) == is_reset
-
-
 def test_only_compacted_topics_have_a_deadline():
     configs = [{}, {"cleanup_policy": "compact"}, {"cleanup_policy": "compact,delete", "delete_retention_ms": 0}]
     assert [tombstone_retention_ms(source_topic("t", **one)) for one in configs] == [None, 86_400_000, 0]

@@ -16,7 +16,7 @@ from penstock.node.guard.access.call_rules import RULES
 from penstock.node.services.rpc.addressee_check import client_refusal
 from penstock.protocol.addressee import SUCCESSOR
 from penstock.raft.addressee import NodeAddressee
-from penstock.raft.cluster_uuid import UPGRADED, successor_of
+from penstock.raft.cluster_uuid import successor_of
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.client.reference_server import Cluster
 from tests.simulation.kernel.contract_worlds import SimWorld
@@ -41,20 +41,6 @@ def refused_by(cluster: ClusterIdentityGuard, *nodes_know: str) -> list[bool]:
     return [client_refusal(NodeAddressee("c", uuid, 1), dict(cluster.named)) is not None for uuid in nodes_know]
 
 
-def test_a_client_follows_its_cluster_through_the_upgrade_that_gives_it_a_uuid() -> None:
-    cluster = ClusterIdentityGuard()
-    for _ in range(2):
-        assert cluster.learn("c", "")
-        assert refused_by(cluster, UPGRADED, "upgraded:x") == [False, False]
-    assert cluster.learn("c", "upgraded:x")
-    assert refused_by(cluster, UPGRADED, "upgraded:x", "upgraded:y") == [True, False, True]
-    assert not cluster.learn("d", "upgraded:x")
-    assert (cluster.cluster_id, cluster.cluster_uuid) == ("c", "upgraded:x")
-    starting = client_refusal(NodeAddressee("c", "", 1), dict(cluster.named))
-    assert starting is not None
-    assert not starting.metadata
-
-
 @pytest.mark.parametrize("uuid", ["x", "upgraded:x"])
 def test_a_client_that_knows_a_uuid_takes_no_metadata_without_it(uuid: str) -> None:
     cluster = ClusterIdentityGuard()
@@ -74,13 +60,6 @@ def test_a_client_hears_once_that_its_cluster_was_recovered(may_start_afresh: bo
         cluster.follow(refusal.metadata[SUCCESSOR])
     assert ["by a forced recovery" in error.message for error in told] == [True]
     assert refused_by(cluster, former, recovered) == [may_start_afresh, not may_start_afresh]
-
-
-def test_a_cluster_without_a_uuid_is_not_one_that_was_founded_with_it() -> None:
-    cluster = ClusterIdentityGuard()
-    assert cluster.learn("c", "")
-    assert not cluster.learn("c", "x")
-    assert refused_by(cluster, "x") == [True]
 
 
 def stranger_stays(
@@ -127,16 +106,6 @@ def test_whether_two_clients_may_have_the_same_cluster(one: str, other: str, is_
     first.learn("c", one)
     second.learn("c", other)
     assert (first.may_be(second), second.may_be(first)) == (is_same, is_same)
-
-
-async def test_a_client_that_knows_a_uuid_takes_nothing_from_an_older_namesake(cluster: Cluster) -> None:
-    session = ClientSession(cluster.bootstrap(), None, ClientDependencies())
-    async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(session.close)
-        session.connections.cluster.learn("reference", "x")
-        with pytest.raises(RequestTimeoutError):
-            await session.metadata.refresh(300)
-        assert not session.metadata.catalog.brokers
 
 
 async def test_the_metadata_of_a_stranger_that_ignores_the_names_is_not_taken(cluster: Cluster) -> None:

@@ -41,11 +41,6 @@ def test_an_offset_that_a_program_has_moved_holds_in_its_topic():
     assert ORIGINAL.resolved({0: SAVED[0]._replace(offset=9)})[0].offset == 9
 
 
-def test_older_nodes_may_have_restored_the_topic(caplog):
-    assert ScannedTopic("t", b"b" * 16, 3, None).resolved(SAVED) == PLAIN
-    assert "may skip records" in caplog.text
-
-
 def restored(number, ends):
     return ScannedTopic("t", bytes([number]) * 16, len(ends), NO_LINEAGE.continued(ORIGINAL.topic_id, ends))
 

@@ -9,7 +9,6 @@ import pytest
 
 from penstock.client import Consumer, Producer, TopicPartition
 from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.calls.leaders import BackupLeaders
 from penstock.client.backup.create import restore_point, topic_saver
 from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
 from penstock.client.backup.create.log_saver import LogSaver
@@ -18,8 +17,6 @@ from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
-from penstock.client.network.failures import UnknownCallError
-from penstock.protocol.reasons import Reason
 from tests.cluster.backups.test_tiered_topics import TIERED, read, tiered_cluster
 from tests.commands import exit_code
 from tests.waiting import until
@@ -167,26 +164,31 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
     assert await site.restored(manifest) == (["new" if lost_leases else "old"], None)
 
 
-async def unknown(*_):
-    raise UnknownCallError(Reason.UNSUPPORTED, "a node before 0.19 has no such call")
+async def refuse(*_):
+    raise restore_point.NoRestorePointError("no pause")
 
 
-@pytest.mark.parametrize("missing", [(BackupLeaders, "call"), (RestorePointFinder, "_pause")], ids=["older", "mixed"])
-async def test_rule_111_a_transaction_that_hides_nothing_moves_no_position(site, monkeypatch, missing):
-    monkeypatch.setattr(*missing, unknown)
+@pytest.fixture
+def no_pause(monkeypatch):
+    monkeypatch.setattr(restore_point, "WAITS_MS", (0,))
+    monkeypatch.setattr(RestorePointFinder, "_attempt", refuse)
+
+
+@pytest.mark.usefixtures("no_pause")
+async def test_rule_111_a_transaction_that_hides_nothing_moves_no_position(site):
     await site.process("a")
     async with site.transaction("open"):
         manifest = await site.back_up()
-    assert (manifest.inexact, await site.restored(manifest)) == ((restore_point.OLDER_NODES,), (["a"], 1))
+    assert (manifest.inexact, await site.restored(manifest)) == (("no pause",), (["a"], 1))
 
 
-async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_up(site, tmp_path, monkeypatch):
+@pytest.mark.usefixtures("no_pause")
+async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_up(site, tmp_path):
     async def have_no_time(finder):
         finder._leaders.timeout_ms = 0
 
-    monkeypatch.setattr(BackupLeaders, "call", unknown)
     await site.process("a")
-    assert (await site.back_up()).inexact == (restore_point.OLDER_NODES,)
+    assert (await site.back_up()).inexact == ("no pause",)
     site.before(RestorePointFinder, "_without_pause", have_no_time, times=2)
     async with site.transaction("open"):
         await site.process("b")
@@ -318,7 +320,6 @@ async def test_a_backup_without_a_restore_point_exits_with_10_and_keeps_the_one_
     async with site.transaction("open"):
         code, exact = await create(site, capsys, "--keep", 1)
     assert (code, exact["restore_point"]) == (0, True)
-    monkeypatch.setattr(BackupLeaders, "call", unknown)
     code, inexact = await create(site, capsys, "--keep", 1)
     assert (code, inexact["restore_point"]) == (10, False)
     assert await BackupRepository(str(site.location)).names() == [exact["backup"], inexact["backup"]]

@@ -1,14 +1,11 @@
 """A purge spares what is not due beside a worker that asks the queue for nothing, and in doubt."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 from kombu import Queue
 
 from penstock.client import blocking
-from penstock.client.celery import backlog, readers
-from penstock.client.celery.cluster import Cluster
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.celery.messaging import Messaging, open_messaging
 from tests.waiting import wait_until
@@ -54,22 +51,6 @@ def test_a_worker_of_a_queue_that_is_not_kombus_spares_nothing(kombu: Messaging)
 
 def test_a_worker_of_other_queues_spares_nothing(kombu: Messaging) -> None:
     assert count_and_purge(mail_beside_a_full_worker(kombu, consumes_mail=False)) == (2, 2)
-
-
-def test_a_full_worker_of_an_older_release_may_be_of_any_queue(
-    kombu: Messaging, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(readers, "ATTENDING", "")
-    assert count_and_purge(mail_beside_a_full_worker(kombu, consumes_mail=False)) == (1, 1)
-
-
-def test_at_an_older_coordinator_any_worker_may_be_of_any_queue(
-    kombu: Messaging, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    describe = Cluster.describe
-    monkeypatch.setattr(Cluster, "describe", lambda *given: replace(describe(*given), knows_workers=None))
-    monkeypatch.setattr(backlog, "RETURN_S", 0)
-    assert count_and_purge(mail_beside_a_full_worker(kombu, consumes_mail=False)) == (1, 1)
 
 
 @pytest.mark.nightly

@@ -8,10 +8,7 @@ import pytest
 
 from penstock.client import PenstockError, Producer, RetriedJobs
 from penstock.client.mirror.errors import PromotionRefusedError
-from penstock.client.mirror.queues import OLD_TARGET
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.network.failures import UnknownCallError
-from penstock.protocol.reasons import Reason
 from penstock.v1.mirror_service_pb2 import MIRROR_STATUS_FOLLOWING
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.mirrors import test_mirror_jobs
@@ -140,19 +137,6 @@ async def test_on_the_way_back_an_old_queue_takes_the_progress_unless_it_has_giv
     await here.call("DeleteQueue", force=True)
     await sites.promote()
     assert await offsets(here, 2) == [3, 4]
-
-
-async def test_a_target_without_the_call_gets_no_queue_and_says_so(sites, monkeypatch):
-    async def lacking(_):
-        raise UnknownCallError(Reason.UNSUPPORTED, "Method not found!")
-
-    monkeypatch.setattr(sites.target, "copy_queue_state", lacking)
-    await sites.admin.create_queue(sites.name, [sites.name])
-    async with sites.mirror():
-        await sites.leaves_out(OLD_TARGET)
-    promoted = await sites.promote()
-    assert (promoted.notes, promoted.lacks_queues) == ([OLD_TARGET], True)
-    await has_settings(sites, None)
 
 
 async def test_a_queue_of_the_same_name_that_reads_another_topic_keeps_its_settings(sites):

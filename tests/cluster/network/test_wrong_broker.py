@@ -18,7 +18,6 @@ from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2, topic_service_pb2_grpc
-from tests.client.reference_server import reference_cluster
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic
 from tests.nodes import formatted, running
@@ -174,22 +173,6 @@ async def test_an_admin_finds_its_cluster_when_another_has_its_only_bootstrap_ad
             await admin.delete_topic("bills")
             assert "bills" not in [topic.name for topic in await admin.list_topics()]
         assert [topic.name for topic in await other.list_topics()] == ["bills"]
-
-
-async def test_a_client_of_a_cluster_without_a_uuid_is_a_stranger_to_one_founded_with_it(tmp_path: Path) -> None:
-    plan = replace(make_plan(free_ports(2), limits=CALM), cluster_id="reference")
-    with running(formatted(tmp_path, plan)) as founded:
-        async with reference_cluster(1) as older, names_of(founded) as names, Admin(founded.bootstrap) as other:
-            await other.create_topic("orders", 1, 1)
-            name = names[founded.bootstrap]
-            name.gives(older.bootstrap())
-            async with Admin(older.bootstrap(), address_map={older.bootstrap(): name.address}, timeout_ms=WAIT_MS) as a:
-                await a.create_topic("older", 1, 1)
-                name.gives(founded.bootstrap)
-                listing = asyncio.create_task(a.list_topics())
-                await until(lambda: listing.done() or len(name.reached) > 1)
-                name.gives(older.bootstrap())
-                assert [topic.name for topic in await listing] == ["older"]
 
 
 async def test_a_send_without_acks_waits_for_a_node_that_takes_it(

@@ -6,16 +6,12 @@ from dataclasses import replace
 import grpc
 import pytest
 
-from penstock.client import InvalidRequestError, PenstockError, blocking
-from penstock.client.admin import queues
-from penstock.client.mirror import queues as mirror_queues
+from penstock.client import InvalidRequestError, blocking
 from penstock.protocol.priority_settings import PRIORITY_SETTINGS
-from penstock.protocol.reasons import Reason
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.mirrors.test_mirror_queues import has_settings
 from tests.cluster.queues.operating_queues import Jobs
 from tests.commands import Commands
-from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
@@ -43,26 +39,6 @@ def jobs(clusters, admin):
             for partition in range(2):
                 producer.send(made.urgent, b"now", partition=partition)
         yield made
-
-
-@pytest.fixture
-def old_nodes(monkeypatch):
-    """While `old_nodes` is not empty, requests and answers lose the fields that a node of version 0.20 lacks."""
-    operate, is_old = queues.operate, []
-
-    async def without_new_fields(caller, method, request, **options):
-        if not is_old or method not in {"CreateQueue", "AlterQueue"}:
-            return await operate(caller, method, request, **options)
-        request = type(request).FromString(request.SerializeToString())
-        for name in PRIORITY_SETTINGS:
-            request.settings.ClearField(name)
-        answer = await operate(caller, method, request, **options)
-        for name in PRIORITY_SETTINGS:
-            answer.settings.ClearField(name)
-        return answer
-
-    monkeypatch.setattr(queues, "operate", without_new_fields)
-    return is_old
 
 
 def test_describe_shows_the_backlog_of_each_priority_and_nothing_new_without_any(shell, jobs):
@@ -135,15 +111,6 @@ def test_the_client_refuses_bad_settings(admin, settings):
         admin.alter_queue("any", **settings)
 
 
-def test_a_node_that_would_ignore_priorities_changes_nothing(admin, jobs, old_nodes):
-    old_nodes.append(True)
-    for change, name in ((admin.alter_queue, jobs.queue), (admin.create_queue, f"{jobs.queue}-new")):
-        with pytest.raises(PenstockError, match=r"until all nodes run version 0\.21") as raised:
-            change(name, max_deliveries=9, priorities={jobs.topic: 1})
-        assert raised.value.reason is Reason.UNSUPPORTED
-    assert [one.settings.max_deliveries for one in admin.list_queues() if one.name.startswith(jobs.queue)] == [5]
-
-
 @pytest.fixture
 def saved(admin, shell, jobs, tmp_path):
     """The settings of a queue with priorities, which is deleted with its topics after a backup."""
@@ -179,15 +146,6 @@ def test_a_restore_gives_no_priority_to_a_live_topic_that_it_would_include(admin
     assert [job.topic for job in jobs.take(3)] == [jobs.topic] * 3
 
 
-@pytest.mark.usefixtures("saved")
-def test_a_restore_to_older_nodes_says_what_it_leaves_out(shell, jobs, old_nodes, tmp_path):
-    old_nodes.append(True)
-    text = shell.run("backup", "restore", tmp_path).output
-    assert "comes back without its priorities" in text
-    assert "only the jobs of the topics that they name" in text
-    jobs.until(waiting=5)
-
-
 async def test_a_mirror_renames_and_removes_priorities_and_gives_none_to_a_topic_that_is_no_copy(sites):
     urgent, local = f"{sites.name}-urgent", f"{sites.name}-local"
     await sites.admin.create_topic(urgent, 1)
@@ -202,20 +160,3 @@ async def test_a_mirror_renames_and_removes_priorities_and_gives_none_to_a_topic
         await has_settings(
             sites, await sites.admin.alter_queue(sites.name, priorities=dict.fromkeys(priorities, 0), **off)
         )
-
-
-async def test_a_mirror_to_older_nodes_goes_on_warns_and_catches_up_after_the_upgrade(sites, old_nodes, monkeypatch):
-    monkeypatch.setattr(mirror_queues, "PRIORITIES_ASKED_MS", 0)
-    settings = await sites.admin.create_queue(sites.name, [sites.name], priorities={sites.name: 1})
-    old_nodes.append(True)
-    warning = f"queue {sites.name!r} is copied without its priorities"
-
-    async def has_warned():
-        return any(warning in text for text in sites.told)
-
-    assert any(warning in text for text in (await sites.preview()).notes)
-    async with sites.mirror():
-        await has_settings(sites, replace(settings, priorities={}))
-        await poll_until(has_warned)
-        old_nodes.clear()
-        await has_settings(sites, settings)

@@ -271,16 +271,6 @@ def test_bad_requests_for_single_jobs_change_nothing(shell, admin, jobs):
     assert jobs.take_all(1) == [(0, 1)]
 
 
-def test_an_older_node_does_not_pass_its_leases_off_as_all_open_jobs(bootstrap, admin, jobs):
-    async def tap(_, request, call):
-        answer = await call()
-        answer.ClearField("all_open")
-        return answer
-
-    with tapped(blocking.Admin(bootstrap), tap) as own, pytest.raises(PenstockError, match="upgrade"):
-        own.list_leases(jobs.create(admin).queue, all_open=True)
-
-
 @pytest.mark.parametrize(
     ("method", "more"), [("retry_jobs", ()), ("reset_queue", ("latest-1",)), ("change_jobs", ("drop", []))]
 )

@@ -1,14 +1,14 @@
 """ReportBackup, ListBackupReports and UnregisterBackupLocation, with real controllers and Raft."""
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.cluster.controller import core
 from penstock.protocol.backup_reports import MAX_EVERY_MS
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import BACKUP_REPORT_LEVEL
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1.backup_service_pb2 import ReportBackupRequest, UnregisterBackupLocationRequest
 from tests.node.cluster.metadata_cluster import MetadataCluster
@@ -28,23 +28,9 @@ async def unregister(node):
 
 
 @pytest.mark.long
-async def test_only_a_service_raises_the_level_and_only_once_the_last_node_is_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(core, "SUPPORTED_LEVEL", BACKUP_REPORT_LEVEL - 1)
-    cluster = MetadataCluster(tmp_path, list(free_ports(3)))
-    last = cluster.nodes[3]
-    last.supported_level = BACKUP_REPORT_LEVEL - 1
-    async with cluster:
-        await until(lambda: len(last.view.image.nodes) == 3)
-        assert await refusal(report(last, every_ms=1_000)) is Reason.UNSUPPORTED
-        last.supported_level = BACKUP_REPORT_LEVEL
-        last.session.register_again()
-        await until(lambda: all(one.view.image.nodes[3].supported_level == BACKUP_REPORT_LEVEL for one in cluster.up))
-        assert await refusal(report(last)) is Reason.UNSUPPORTED
-        await unregister(last)
-        assert last.view.image.feature_level == BACKUP_REPORT_LEVEL - 1
-
+async def test_any_node_stores_the_largest_report_and_removes_it(tmp_path: Path) -> None:
+    async with MetadataCluster(tmp_path, list(free_ports(3))) as cluster:
+        last = cluster.nodes[3]
         await report(last, every_ms=MAX_EVERY_MS)
         await until(lambda: all(one.view.image.backup_reports for one in cluster.up))
         for node in cluster.up:
@@ -74,6 +60,7 @@ async def test_an_invalid_report_is_refused_before_the_controller_is_asked(field
 
 
 @pytest.mark.parametrize("location", ["/", "s3://bucket", "s3://bucket/a:b", "C:\\backups"])
-async def test_a_valid_report_of_a_single_run_is_refused_only_for_the_level(location: str) -> None:
+async def test_a_valid_report_of_a_single_run_reaches_the_controller(location: str) -> None:
     request = ReportBackupRequest(location=location, ended={})
-    assert await refusal(service(MetadataCache()).report_backup(request, CONTEXT)) is Reason.UNSUPPORTED
+    controller = mock.Mock(change_backup_reports=mock.AsyncMock(side_effect=PenstockError(Reason.NO_CONTROLLER, "")))
+    assert await refusal(service(MetadataCache(), controller).report_backup(request, CONTEXT)) is Reason.NO_CONTROLLER

@@ -33,14 +33,14 @@ class Nodes:
         self.network = Network(self.scheduler, self.scheduler.rng("network"))
         self.loops, self.probers = {}, {}
 
-    def start(self, node, *, is_older=False):
+    def start(self, node):
         if node in self.loops:
             self.loops[node].close()
             self.network.lose_host(f"n{node}", silently=False)
         loop = self.loops[node] = SimLoop(self.scheduler, f"n{node}", lambda: 1e-5)
-        loop.run(loop.create_task, self._serve(node, is_older=is_older))
+        loop.run(loop.create_task, self._serve(node))
 
-    async def _serve(self, node, *, is_older):
+    async def _serve(self, node):
         def dial(peer):
             if peer in self.absent:
                 return None
@@ -48,12 +48,11 @@ class Nodes:
 
         prober = self.probers[node] = LinkProber(LinkTable(node, 3_000, monotonic_ms()), dial)
         server = SimServer(self.network, f"n{node}", (), SERVER_OPTIONS)
-        if not is_older:
-            add_LinkServiceServicer_to_server(prober, server)
+        add_LinkServiceServicer_to_server(prober, server)
         server.add_insecure_port("0.0.0.0:9093")
         await server.start()
         while True:
-            prober.tick(() if is_older else (self.ids | self.absent) - {node}, FIT, monotonic_ms())
+            prober.tick((self.ids | self.absent) - {node}, FIT, monotonic_ms())
             await asyncio.sleep(STEP_S)
 
     def reset(self, connections=None):
@@ -165,11 +164,6 @@ def test_rule_69_the_last_report_of_a_dead_node_gets_no_younger_by_going_round(n
     assert nodes.run(10 + one_way_s + STEP_S) == {()}
     assert not any(5 in nodes.probers[node].table.running(int(1000 * nodes.scheduler.now)) for node in range(1, 5))
     assert nodes.run(10) == {()}
-
-
-def test_an_older_version_is_no_suspect(nodes):
-    nodes.start(1, is_older=True)
-    assert nodes.run(60, nodes.reset, 0.5) == {()}
 
 
 def test_one_connection_is_held_and_none_to_a_node_that_has_left(nodes):

@@ -1,24 +1,19 @@
 """Named listeners in the metadata: their feature level, their limits, and what health says of them."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from penstock.client.admin.cluster import _broker
 from penstock.client.cli.nodes.shared_addresses import shared_address_notes
-from penstock.client.local.ports import free_ports
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller import core
 from penstock.node.network.api_messages import broker_message
 from penstock.node.services.health.problems import problems, warnings
 from penstock.protocol.address import Address
 from penstock.raft.metadata.command import LISTENERS_LEVEL
 from penstock.raft.metadata.image import NodeListener
 from penstock.raft.metadata.records import decode_image, encode_image
-from tests.node.cluster.metadata_cluster import MetadataCluster
 from tests.raft.metadata.metadata_world import World
-from tests.waiting import until
 
 AT = pb.NodeAddress(host="balancer", port=9094)
 BOTH, ONLY_GRPC = pb.NodeListener(name="out", client=AT, kafka=AT), pb.NodeListener(name="out", client=AT)
@@ -71,22 +66,3 @@ def test_a_shared_address_gets_a_note() -> None:
     assert of_grpc.startswith("brokers [1, 2, 3] share the address balancer:9094. Publish, Subscribe")
     assert of_kafka.startswith("brokers [1, 3] share the address balancer:9094. Kafka's clients cannot work")
     assert not list(shared_address_notes(replace(one, fenced=one.node_id > 1) for one in brokers))
-
-
-@pytest.mark.long
-async def test_listeners_take_effect_when_the_last_node_is_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(core, "SUPPORTED_LEVEL", LISTENERS_LEVEL - 1)
-    cluster = MetadataCluster(tmp_path, list(free_ports(3)))
-    first, last = cluster.nodes[1], cluster.nodes[3]
-    last.supported_level = LISTENERS_LEVEL - 1
-    async with cluster:
-        await first.stop()
-        first.listeners = [BOTH]
-        await first.start()
-        await until(lambda: first.session.serving)
-        assert (first.view.image.feature_level, first.view.image.nodes[1].listeners) == (LISTENERS_LEVEL - 1, ())
-        last.supported_level = LISTENERS_LEVEL
-        last.session.register_again()
-        await until(lambda: bool(first.view.image.nodes[1].listeners) and first.session.serving)

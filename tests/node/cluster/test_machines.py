@@ -2,7 +2,6 @@
 
 from collections import Counter
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -10,9 +9,8 @@ from hypothesis import strategies as st
 
 from penstock.client import InvalidRequestError, TopicPartition
 from penstock.client.admin import move_plans
-from penstock.client.local.ports import free_ports
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller import core, topics
+from penstock.node.cluster.controller import topics
 from penstock.node.cluster.controller.placement import TooFewNodesError, candidates, place
 from penstock.node.cluster.node_admin import check_downtime, check_machine_downtime
 from penstock.node.partitions.replicas import _view_of
@@ -26,9 +24,7 @@ from penstock.raft.metadata.records import encode_image
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.test_placement import image_of, with_topic
-from tests.node.cluster.metadata_cluster import MetadataCluster
 from tests.raft.metadata.metadata_world import World
-from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -249,21 +245,3 @@ def test_below_its_feature_level_a_machine_leaves_no_trace() -> None:
     for node in named.machines:
         named.register(node)
     assert encode_image(named.image) == encode_image(World.with_nodes(3, level=MACHINE_LEVEL - 1).image)
-
-
-async def test_machines_take_effect_when_the_last_node_is_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(core, "SUPPORTED_LEVEL", MACHINE_LEVEL - 1)
-    cluster = MetadataCluster(tmp_path, list(free_ports(3)))
-    first, last = cluster.nodes[1], cluster.nodes[3]
-    last.supported_level = MACHINE_LEVEL - 1
-    async with cluster:
-        await first.stop()
-        first.machine = "a"
-        await first.start()
-        await until(lambda: first.session.serving)
-        assert (first.view.image.feature_level, first.view.image.nodes[1].machine) == (MACHINE_LEVEL - 1, "")
-        last.supported_level = MACHINE_LEVEL
-        last.session.register_again()
-        await until(lambda: first.view.image.nodes[1].machine == "a" and first.session.serving)

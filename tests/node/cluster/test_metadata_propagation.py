@@ -97,15 +97,6 @@ async def test_a_fenced_node_is_not_waited_for(pair: Pair) -> None:
     assert pair.asked.image.version == BEFORE
 
 
-async def test_a_node_of_an_older_version_is_not_waited_for() -> None:
-    server = grpc.aio.server()
-    port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-        await Pair(channel).others.apply(AFTER, FOREVER_S)
-    await server.stop(None)
-
-
 async def test_a_node_that_cannot_be_reached_delays_no_longer_than_the_timeout(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -7,7 +7,7 @@ import pytest
 from penstock.internal.v1.metadata_pb2 import MetadataCommand
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.command import COUNTER_LEVEL, encode
+from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.recreation import commands_of
 from tests.node.schemas.schema_node import SchemaNode
 from tests.raft.metadata.metadata_world import World
@@ -62,12 +62,6 @@ async def test_the_blocks_of_an_earlier_version_take_one_commit():
     node = CountingNode()
     assert await node.restore([MetadataCommand(allocate_producer_ids={"count": 1_000_000})] * 200) == 1
     assert node.world.image.next_producer_id == RECOVERED.next_producer_id
-
-
-async def test_a_cluster_with_older_nodes_skips_one_block():
-    node = CountingNode(level=COUNTER_LEVEL - 1)
-    assert await node.restore(commands_of(RECOVERED)) == 10
-    assert node.world.do(allocate_producer_ids={"at_least": 5}).refusal
 
 
 async def test_a_count_that_would_use_up_the_producer_ids_is_refused():

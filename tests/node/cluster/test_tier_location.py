@@ -6,19 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.cluster.controller import core
 from penstock.node.services.admin.backup_service import BackupService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import CATALOG_LEVEL
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1.backup_service_pb2 import ListTiersRequest, TierLocationState, UpdateTierLocationRequest
 from tests.node.cluster.metadata_cluster import MetadataCluster
-from tests.waiting import until
 
 CONTEXT = SimpleNamespace(time_remaining=lambda: None)
 LARGEST = TierLocationState(
@@ -55,25 +52,14 @@ async def refusal(call):
 
 
 @pytest.mark.long
-async def test_any_node_commits_a_catalog_once_the_last_node_is_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(core, "SUPPORTED_LEVEL", CATALOG_LEVEL - 1)
-    cluster = MetadataCluster(tmp_path, list(free_ports(3)))
-    last, first = cluster.nodes[3], TierLocationState(catalog="first", sequence=1)
-    last.supported_level = CATALOG_LEVEL - 1
-    async with cluster:
-        assert not (await listed(last.view)).HasField("state")
-        assert await refusal(update(last, 0, first)) is Reason.UNSUPPORTED
-        last.supported_level = CATALOG_LEVEL
-        last.session.register_again()
-        await until(lambda: last.view.image.nodes[3].supported_level == CATALOG_LEVEL)
+async def test_any_node_commits_a_catalog(tmp_path: Path) -> None:
+    async with MetadataCluster(tmp_path, list(free_ports(3))) as cluster:
+        last, first = cluster.nodes[3], TierLocationState(catalog="first", sequence=1)
         answer = await listed(last.view)
         assert (answer.HasField("state"), answer.state) == (True, TierLocationState())
-        assert last.view.image.feature_level == CATALOG_LEVEL - 1
         for node in cluster.up:  # the second and the third call are repetitions
             await update(node, 0, first)
-            assert (node.view.image.feature_level, (await listed(node.view)).state) == (CATALOG_LEVEL, first)
+            assert (await listed(node.view)).state == first
         for node in cluster.up:
             assert await refusal(update(node, 0, LARGEST)) is Reason.EXPECTED_OFFSET_MISMATCH
         await update(last, 1, LARGEST)

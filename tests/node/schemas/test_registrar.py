@@ -12,7 +12,6 @@ from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaRefe
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
-from penstock.raft.metadata.command import SCHEMA_LEVEL
 from penstock.v1 import schema_service_pb2 as v1
 from tests.node.schemas.schema_node import INT, LONG, STRING, SchemaNode, record
 
@@ -223,13 +222,6 @@ async def test_bad_subjects(node: SchemaNode, subject: str) -> None:
 @pytest.mark.parametrize("text", ["", " ", "{", '"nothing"', '"' + "x" * 10_000_000 + '"', "[" * 100_000])
 async def test_bad_schemas(node: SchemaNode, text: str) -> None:
     assert (await refusal(node, "a", text)).reason is Reason.INVALID_SCHEMA
-
-
-async def test_an_older_node_in_the_cluster_keeps_schemas_out() -> None:
-    node = SchemaNode(level=SCHEMA_LEVEL - 1)
-    with pytest.raises(PenstockError) as caught:
-        await node.register("a", INT)
-    assert caught.value.reason is Reason.UNSUPPORTED
 
 
 async def test_check_says_what_would_be_refused_and_changes_nothing(node: SchemaNode) -> None:

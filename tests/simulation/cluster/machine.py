@@ -342,7 +342,6 @@ class SimBroker(Broker):
             return partition
 
         self.replicas._create = watched
-        self.session._registration = partial(self._registration, self.session._registration)
         self._watch_controller()
         self.is_composed = True
         cluster.view.subscribe(lambda old, new: checks.on_view(machine, old, new))
@@ -352,13 +351,6 @@ class SimBroker(Broker):
         if self._machine.has_kafka_port:
             await kafka_port.open_port(self._node, self._parts, self._machine, stack)
 
-    def _registration(self, real: Callable[[], metadata_pb2.Registration]) -> metadata_pb2.Registration:
-        registration = real()
-        is_first = self._machine.generations == 1 and self.image.feature_level < UUID_LEVEL
-        if self._machine.world.options.upgrading and is_first:
-            registration.supported_level = UUID_LEVEL - 1
-        return registration
-
     def _watch_controller(self) -> None:
         controller = self._parts.membership.controller
         world, submit = self._machine.world, controller.submit
@@ -366,6 +358,8 @@ class SimBroker(Broker):
         async def submit_and_tell(command: metadata_pb2.MetadataCommand, timeout_s: float) -> AppliedMetadataCommand:
             if world.options.upgrading and command.HasField("genesis"):
                 command.genesis.feature_level, command.genesis.cluster_uuid = UUID_LEVEL - 1, ""
+            if self._machine.is_namesake and command.HasField("raise_feature_level"):
+                await asyncio.Future()  # a stranger that was founded without a UUID stays so
             world.checks.on_decision(self._machine, command)
             return await submit(command, timeout_s)
 
@@ -469,6 +463,8 @@ class Machine:
     """A host with its disks. They stay, processes come and go."""
 
     platform: Callable[["Machine"], HostPlatform] = SimPlatform
+    is_namesake = False
+    """Whether it is the node of another cluster that has the same name."""
 
     def __init__(self, world: "World", node_id: int, *, founding: bool, host: str = "") -> None:
         self.world = world

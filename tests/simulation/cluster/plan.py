@@ -172,7 +172,7 @@ class Options:
     new_addresses: bool = False
     """Nodes may come back at other addresses (see `tests.simulation.addresses`)."""
     upgrading: bool = False
-    """The cluster is founded without a UUID, and gets one when each node has been started again."""
+    """The cluster is founded without a UUID, at a low feature level, and is upgraded at once."""
     frail: bool = False
     """Streams between nodes have few slots, reads fail and probes are late (see `frailty`)."""
     rests: bool = False

@@ -159,7 +159,7 @@ MUTANTS = [
         "outputs not awaited",
         "without a pause, positions are saved whose outputs an open transaction hides",
         Edit(RestorePointFinder, "_without_pause", "ends[log].stable < first[log].high_watermark", "False"),
-        "older nodes",
+        "no pause",
         SKIPS,
     ),
     _mutant(
@@ -167,7 +167,7 @@ MUTANTS = [
         "offsets are not set back",
         "after waiting in vain, a group is saved beyond its outputs",
         (positions, "earlier_offsets", lambda offsets, former, found: offsets),
-        "older nodes",
+        "no pause",
         SKIPS,
     ),
     _mutant(
@@ -175,7 +175,7 @@ MUTANTS = [
         "jobs are not set back",
         "after waiting in vain, a job is saved as done without its output",
         (positions, "earlier_state", lambda state, former: state),
-        "older nodes with a queue",
+        "no pause with a queue",
         SKIPS,
     ),
     _mutant(

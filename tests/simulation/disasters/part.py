@@ -104,7 +104,7 @@ class Disaster(Part):
         """By the name of a backup: its contents, and the moment at which it began."""
         self._processes, self._operations, self.mirrors = [], [], []
         self.programs = self._programs_at(self.world)
-        self._has_harmed = bool(self.options.slow_share or self.traits.unknown_calls)
+        self._has_harmed = bool(self.options.slow_share or self.traits.refuses_pauses)
         self._service = None
         """The backup service of the second cluster."""
         self._residents = None

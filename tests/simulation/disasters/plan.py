@@ -31,8 +31,6 @@ FEATURES = {
 """The share of the worlds that have each."""
 COPY, ATTACH, FORCED, PLANNED = "restore", "restore --attach", "forced switch", "planned switch"
 SAME_TOPIC, OTHER_SCHEMA = "a topic", "a schema id"
-OLDER_COORDINATORS = ("PauseCommits",)
-OLDER_NODES = (*OLDER_COORDINATORS, "DescribeLogEnds")
 
 OPERATIONS = {"recreate_topic": 2, "add_partitions": 1, "grow_topic": 2}
 REPAIRS = {"heal": 1, "start": 1}
@@ -84,8 +82,8 @@ class Traits:
     """The restore is to add users and ACLs even to a cluster that has had them."""
     restores_again: bool = False
     """In the end a user and a topic are deleted, and the topic is restored."""
-    unknown_calls: tuple[str, ...] = ()
-    """The calls that a backup finds missing, as at nodes before version 0.19. Then it is no restore point."""
+    refuses_pauses: bool = False
+    """Whether the coordinators refuse to pause commits. Then a backup is no restore point."""
     call_delay_s: float = 0.0
     """Each call for a restore point is up to so late, so that much happens between them."""
     marker_delay_s: float = 0.0
@@ -105,8 +103,6 @@ def traits_of(seed):
     features = frozenset(name for name, share in FEATURES.items() if rng.random() < share)
     restore = ATTACH if "tiers" in features and rng.random() < 0.7 else COPY
     recovery = rng.choices((restore, FORCED, PLANNED), (0.75, 0.17, 0.08))[0]
-    # An older leader cannot say how far it has compacted, so nothing is promised of its keys.
-    older = OLDER_NODES if "tiers" in features and not features & {"totals", "profiles"} else OLDER_COORDINATORS
     is_in_use, conflicts = rng.random() < 0.4, ("", SAME_TOPIC, OTHER_SCHEMA if "schemas" in features else "")
     return Traits(
         features=features,
@@ -119,7 +115,7 @@ def traits_of(seed):
         conflict=rng.choice(conflicts) if is_in_use and recovery == restore else "",
         asks_for_users=rng.random() < 0.5,
         restores_again=recovery != ATTACH and "users" in features,
-        unknown_calls=older if rng.random() < 0.2 else (),
+        refuses_pauses=rng.random() < 0.2,
         call_delay_s=rng.choice((0.0, 0.02, 0.1)),
         marker_delay_s=rng.choice((0.0, 0.0, 0.1)),
         read_delay_s=rng.choice((0.0, 0.1, 0.5, 1.0)),

@@ -11,7 +11,6 @@ from tests.simulation.cluster.plan import WARM_UP_S, Action, from_json, to_json
 from tests.simulation.disasters.plan import (
     ATTACH,
     FORCED,
-    OLDER_NODES,
     OTHER_SCHEMA,
     PLANNED,
     SAME_TOPIC,
@@ -49,8 +48,8 @@ SCENES = {
         "profiles", Action(0.7, "freeze_in_read", value=0.9), seconds=5.0, read_delay_s=0.1
     ),
     "long reading": _scene("profiles", read_delay_s=2.0, seconds=9.0),
-    "older nodes": _scene("copies, long transactions", unknown_calls=OLDER_NODES),
-    "older nodes with a queue": _scene("queue, long transactions", unknown_calls=OLDER_NODES, seconds=5.0),
+    "no pause": _scene("copies, long transactions", refuses_pauses=True),
+    "no pause with a queue": _scene("queue, long transactions", refuses_pauses=True, seconds=5.0),
     "planned switch": _scene("totals, schemas", recovery=PLANNED, heals_first=True, seconds=1.5),
     "forced switch": _scene("totals, queue", recovery=FORCED, seconds=2.0),
     "dead letters": _scene("workers", call_delay_s=0.15),

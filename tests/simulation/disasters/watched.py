@@ -5,7 +5,7 @@ import contextlib
 from functools import partial
 
 from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.network.failures import UnknownCallError
+from penstock.client.errors import UnavailableError
 from penstock.protocol.reasons import Reason
 from tests.simulation.backups.service import BackupService
 from tests.simulation.mirror.programs import TIMEOUT_MS
@@ -27,8 +27,8 @@ class WatchedAdmin(BackupAdmin):
 
     async def _call_late(self, call, node_id, method, *arguments, **options):
         process, traits = self.process, self.process.disaster.traits
-        if method in traits.unknown_calls:
-            raise UnknownCallError(Reason.UNSUPPORTED, f"node {node_id} does not know {method}")
+        if method == "PauseCommits" and traits.refuses_pauses:
+            raise UnavailableError(Reason.OVERLOADED, f"node {node_id} does not pause")
         await asyncio.sleep(traits.call_delay_s * process.rng.random() ** 2)
         answer = await call(node_id, method, *arguments, **options)
         if method == "ListTransactionalOffsets" or (method == "PauseCommits" and process.rng.random() < 0.3):
@@ -56,8 +56,8 @@ class WatchedBackups(BackupService):
         self.disaster, self.every_s = disaster, 0.25
 
     def admin(self):
-        # With older nodes, some transactions stay open for longer than the timeout.
-        admin = WatchedAdmin(self.site.bootstrap, timeout_ms=600 if self.disaster.traits.unknown_calls else TIMEOUT_MS)
+        # Without a pause, some transactions stay open for longer than the timeout.
+        admin = WatchedAdmin(self.site.bootstrap, timeout_ms=600 if self.disaster.traits.refuses_pauses else TIMEOUT_MS)
         admin.process = self
         return admin
 

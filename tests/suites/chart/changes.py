@@ -290,53 +290,6 @@ class TestTiers:
         assert release.pods() == pods
 
 
-class TestFormer:
-    name = "penstock-former"
-
-    def test_a_release_of_the_former_chart_upgrades_with_its_values_and_its_image(self, release: Release) -> None:
-        settings = "--set image.tag=former,restart.waitSeconds=1"  # its hook has no token, and waits all that time
-        release.run(f"helm install {self.name} {HOME}/former/{CHART} -f - {settings}", FORMER_SECURE)
-        release.wait()
-        release.shell(FILL, self._token(release))
-        restart_during_a_rollout(release, "--set restart.waitSeconds=3000,storage.size=2Gi")
-        assert sizes(release) == {"2Gi"}
-        assert not api("GET", f"{release.core}/secrets/{self.name}-administrator")
-
-    def test_without_a_token_a_scale_down_is_refused(self, release: Release) -> None:
-        assert "could not be asked" in rendered_check(release, "--set replicas=2,voters=1")
-
-    def test_without_a_statefulset_a_scale_down_is_checked_too(self, release: Release) -> None:
-        release.run(f"kubectl delete statefulset {self.name} --cascade=orphan")
-        said = release.run(f"helm upgrade {self.name} {CHART} --reuse-values --set replicas=2,voters=1", fails=True)
-        assert "replicas cannot go from 3 to 2" in said
-        release.upgrade("--set replicas=3,voters=3")
-
-    def test_without_a_token_a_pod_waits_for_one_that_is_down(self, release: Release) -> None:
-        release.kubelet.held.add(f"{self.name}-3")
-        release.run(f"kubectl delete pod {self.name}-3")
-        release.run(f"kubectl delete pod {self.name}-2 --wait=false")
-        pods = release.pods()
-        until(lambda: "a node is down or behind" in release.logs(2), what="node 2 to wait")
-        release.kubelet.held.clear()
-        until(lambda: release.kubelet.pods[f"{self.name}-2"].found["metadata"]["uid"] not in pods, what="node 2 to go")
-        release.wait()
-
-    def test_the_upgrade_that_adds_the_token_does_not_wait_in_vain(self, release: Release) -> None:
-        prepare = "penstock user create operator >&2 && penstock acl add operator --describe cluster >&2"
-        token = release.shell(f"{prepare} && penstock user token create operator", self._token(release)).strip()
-        release.run(f"kubectl create secret generic operator --from-literal=token={token}")
-        release.upgrade("--set restart.tokenSecret=operator")
-        release.upgrade("--set image.tag=")  # these nodes show their metrics only to pods with a token
-        assert_nothing_lost(release, self._token(release))
-        assert all(broker["machine"] for broker in release.brokers())
-
-    def test_a_token_that_sees_no_topic_still_sees_the_replicas(self, release: Release) -> None:
-        assert re.search(r"node 3 has \d+ replicas", rendered_check(release, "--set replicas=2,voters=1"))
-
-    def _token(self, release: Release) -> str:
-        return str(re.findall(r"penstock_\w{16}_\S+", release.logs(1))[0])
-
-
 class TestOpen:
     name = "penstock-open"
 
@@ -383,11 +336,11 @@ class TestRights:
 class TestSmall:
     name = "penstock-small"
 
-    def test_former_pods_on_one_machine_keep_their_three_replicas(self, release: Release) -> None:
+    def test_pods_on_one_machine_that_name_none_keep_their_three_replicas(self, release: Release) -> None:
         values = json.dumps({"nodeSelector": {"kubernetes.io/hostname": "machine-1"}, "storage": {"size": "1Gi"}})
-        release.run(f"helm install {self.name} {HOME}/former/{CHART} -f -", values)
+        release.run(f"helm install {self.name} {CHART} {TRIAL} -f - --set machineFromHost=false", values)
         release.wait()
-        assert "Some pods share a machine" in release.upgrade(f"--set restart.waitSeconds=3000 {TRIAL}")
+        release.upgrade("--set restart.waitSeconds=3000")
         release.shell(FILL)
 
     def test_without_a_majority_a_pod_does_not_wait(self, release: Release) -> None:

@@ -20,7 +20,7 @@ from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.payload import to_kafka
 from penstock.raft.metadata.command import HISTORY_LEVEL, SUPPORTED_LEVEL, encode
-from penstock.raft.metadata.recreation import commands_of, supports_prefix_quotas
+from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.metadata.schemas import replaced_subject
 from penstock.v1.backup_service_pb2 import ReadMetadataResponse, RestoreMetadataRequest
 from penstock.v1.schema_service_pb2 import ImportSchemasResponse
@@ -55,12 +55,11 @@ def cluster(level=SUPPORTED_LEVEL):
 class Target(MemoryCluster, CountingNode):
     """A cluster with metadata. `requests`: how many with entries it takes until it is interrupted."""
 
-    def __init__(self, world=None, topics=(), is_old=False):
+    def __init__(self, world=None, topics=()):
         MemoryCluster.__init__(self)
-        CountingNode.__init__(self, world or cluster(HISTORY_LEVEL - is_old))
+        CountingNode.__init__(self, world or cluster(HISTORY_LEVEL))
         self.topic_ids, self.lineages, self.deleted = dict(topics), {}, []
         self.restoring = dict.fromkeys(self.topic_ids, "")
-        self.is_old = is_old
         self.requests = 1000
 
     async def create_topic(self, name, partitions, factor, config, *, validate_only):
@@ -80,10 +79,7 @@ class Target(MemoryCluster, CountingNode):
 
     async def latest_metadata(self):
         image = self.world.image
-        if self.is_old:
-            return ReadMetadataResponse(entries=map(encode, commands_of(replace(image, cluster_uuid=""))))
         history = {"has_removed_rights": image.has_removed_rights, "deleted_topic_ids": self.deleted}
-        history["supports_prefix_quotas"] = supports_prefix_quotas(image)
         return ReadMetadataResponse(entries=map(encode, commands_of(image)), **history)
 
     async def restore_metadata(self, entries, *, validate_only):
@@ -466,9 +462,9 @@ async def test_a_topic_gets_the_acls_that_deny_it_under_any_name(backup, source)
         assert {(one.principal, one.resource_name, one.denies) for one in target.world.image.access.acls} == expected
 
 
-@pytest.mark.parametrize("sign", ["its topic", "its deleted topic", "the counter of an older node"])
+@pytest.mark.parametrize("sign", ["its topic", "its deleted topic"])
 async def test_the_cluster_of_the_backup_gets_rights_only_on_request(backup, source, sign):
-    restore, target = await backup(source, b"x"), Target(topics={"orders": ORDERS_ID}, is_old="older" in sign)
+    restore, target = await backup(source, b"x"), Target(topics={"orders": ORDERS_ID})
     if sign != "its topic":
         target.delete_topic("orders")
     target.world.do(allocate_producer_ids={"count": 10})
@@ -481,10 +477,9 @@ async def test_the_cluster_of_the_backup_gets_rights_only_on_request(backup, sou
     assert content(target.world.image) == content(source.image)
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["new nodes", "older nodes"])
 @pytest.mark.parametrize("requests", range(7))
-async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests, is_old):
-    restore, target = await backup(source, b"x"), Target(is_old=is_old)
+async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests):
+    restore, target = await backup(source, b"x"), Target()
     target.requests, target.room = requests, 0
     with pytest.raises(ConnectionError):
         await restore(target)
@@ -550,19 +545,3 @@ async def test_a_removed_quota_comes_back_only_on_request(backup, limited):
     assert ((await restore(target)).left_out, limits(target)) == ({"prefix_quotas": ["orders", "shop."]}, {})
     await restore(target, replace(REST, forces_access=True))
     assert sorted(limits(target)) == ["orders", "shop."]
-
-
-async def test_older_nodes_get_the_rest_and_the_quotas_are_named(backup, limited):
-    restore, target = await backup(limited, b"x"), Target()
-    nodes = {at: replace(node, supported_level=HISTORY_LEVEL) for at, node in target.world.image.nodes.items()}
-    target.world.image = replace(target.world.image, nodes=nodes)
-    result = await restore(target)
-    assert (result.records, result.left_out) == (1, {"prefix_quotas": ["orders", "shop."]})
-    assert "older than 0.21" in result.notes[0]
-    assert not result.is_whole
-    # A tool of 0.20 sends them all the same, among the quotas of users.
-    entries = [encode(one) for one in commands_of(limited.image) if one.HasField("alter_quotas")]
-    assert [text[-8:] for text in await target.restore_metadata(entries, validate_only=False)] == [
-        "'orders'",
-        " 'shop.'",
-    ]

@@ -9,7 +9,7 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller import Controller
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, UUID_LEVEL, encode
+from penstock.raft.metadata.command import SUPPORTED_LEVEL
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
@@ -28,7 +28,6 @@ class ControllerDriver:
         self.raft = FakeConsensus(self.view)
         self.now_ms = 0
         self.refusing: set[int] = set()
-        self.supported_level = SUPPORTED_LEVEL
         times = {"session_timeout_ms": 1_500, "preferred_leader_delay_ms": preferred_leader_delay_ms}
         limits = NodeLimits(**times | limited)
         self.controller = Controller(
@@ -48,12 +47,6 @@ class ControllerDriver:
     async def refuses(self, node_id: int) -> bool:
         return node_id in self.refusing
 
-    def found_at(self, feature_level: int) -> None:
-        """The cluster is of an earlier version, and so are its nodes: else the controller raises the level at once."""
-        self.supported_level = UUID_LEVEL - 1
-        genesis = metadata.Genesis(cluster_id=CLUSTER, feature_level=feature_level)
-        self.raft.apply(encode(metadata.MetadataCommand(genesis=genesis)))
-
     async def rule(self, nodes: int = 3) -> None:
         """Take over, and let nodes register."""
         await self.controller.start()
@@ -63,8 +56,9 @@ class ControllerDriver:
             await self.register(node_id)
 
     async def register(self, node_id: int, follows: int | None = None, **fields: object) -> pb.RegisterResponse:
-        """Register a node. `follows`: the node_epoch that it names; None: it is of a version that names none."""
-        fields.setdefault("supported_level", self.supported_level)
+        """Register a node. `follows`: the node_epoch that it names; by default its present one."""
+        if follows is None:
+            follows = getattr(self.view.image.nodes.get(node_id), "node_epoch", 0)
         request = pb.RegisterRequest(registration=registration(node_id, **fields), previous_node_epoch=follows)
         return await self.controller.register(request, T)
 

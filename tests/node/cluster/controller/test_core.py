@@ -39,21 +39,6 @@ def test_a_new_cluster_begins_with_its_genesis() -> None:
     assert (rule.world.image.feature_level, rule.world.image.cluster_uuid) == (SUPPORTED_LEVEL, UUID)
 
 
-def test_an_older_cluster_gets_a_uuid_as_soon_as_its_last_node_is_upgraded() -> None:
-    rule = ruled(World.with_nodes(3, level=10))
-    world = rule.world
-    world.supported_level = SUPPORTED_LEVEL
-    for node_id in (1, 2):
-        world.register(node_id)
-    world.fence(3)
-    assert rule.settle() == []
-    assert (world.image.cluster_uuid, world.image.known_uuid) == ("", "upgraded:")
-    world.register(3)
-    assert rule.settle() == ["raise_feature_level", "identify_cluster"]
-    assert world.image.cluster_uuid == f"upgraded:{UUID}"
-    assert world.do(identify_cluster=pb.IdentifyCluster(cluster_uuid="upgraded:other")).refusal == pb.REFUSAL_STALE
-
-
 def test_with_everybody_alive_nothing_is_proposed() -> None:
     rule = ruled()
     assert rule.run(20 * SESSION_MS) == []

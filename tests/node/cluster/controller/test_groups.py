@@ -10,17 +10,16 @@ from penstock.protocol.reasons import Outcome, Reason
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata import apply_groups
 from penstock.raft.metadata.command import (
-    GROUP_LEVEL,
-    KAFKA_LEVEL,
+    OLDEST_LEVEL,
     SUPPORTED_LEVEL,
-    TRANSACTION_LEVEL,
     encode,
     group_commands,
 )
-from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicInfo
+from penstock.raft.metadata.image import OFFSETS_TOPIC, TopicInfo
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal
+from tests.raft.metadata.metadata_world import CLUSTER
 
 APPLIED = metadata.REFUSAL_UNSPECIFIED
 
@@ -232,52 +231,18 @@ async def test_too_many_changes_are_refused(driver: ControllerDriver) -> None:
     assert (await refusal(alter(driver, *many))).reason is Reason.INVALID_ARGUMENT
 
 
-async def test_groups_raise_the_feature_level_once_every_node_knows_it() -> None:
-    driver = ControllerDriver()
-    driver.found_at(GROUP_LEVEL - 1)
-    await driver.rule(2)
-    await driver.register(3, supported_level=GROUP_LEVEL - 1)
-    for work in (ensure(driver), alter(driver, metadata.GroupChange(group_id="g"))):
-        error = await refusal(work)
-        assert (error.reason, "[3]" in error.message) == (Reason.UNSUPPORTED, True)
-    assert not driver.view.image.topics
-    await driver.register(3)
-    await ensure(driver)
-    assert driver.view.image.feature_level == GROUP_LEVEL
-    assert await alter(driver, change(driver)) == [APPLIED]
-    await driver.controller.stop()
-
-
-async def test_the_topic_of_transactions_raises_the_feature_level_once_every_node_knows_it() -> None:
-    driver = ControllerDriver()
-    driver.found_at(TRANSACTION_LEVEL - 1)
-    await driver.rule(2)
-    await driver.register(3, supported_level=TRANSACTION_LEVEL - 1)
-    error = await refusal(ensure(driver, TRANSACTIONS_TOPIC))
-    assert (error.reason, "[3]" in error.message) == (Reason.UNSUPPORTED, True)
-    await ensure(driver, OFFSETS_TOPIC)  # groups go on
-    assert driver.view.image.feature_level == TRANSACTION_LEVEL - 1
-    await driver.register(3)
-    topic = await ensure(driver, TRANSACTIONS_TOPIC)
-    assert driver.view.image.feature_level == TRANSACTION_LEVEL
-    assert (topic.internal, len(topic.partitions)) == (True, 16)
-    assert (topic.config.cleanup_policy, topic.config.min_insync_replicas) == (common.CLEANUP_POLICY_COMPACT, 2)
-    assert not topic.config.unclean_leader_election
-    await driver.controller.stop()
-
-
 async def test_a_node_asks_for_a_level_before_it_writes_what_needs_it() -> None:
     driver = ControllerDriver()
-    driver.found_at(KAFKA_LEVEL - 1)
+    driver.raft.apply(encode(metadata.MetadataCommand(genesis={"cluster_id": CLUSTER, "feature_level": OLDEST_LEVEL})))
     await driver.rule(2)
-    await driver.register(3, supported_level=KAFKA_LEVEL - 1)
-    asked = pb.RequireLevelRequest(feature_level=KAFKA_LEVEL)
+    await driver.register(3, supported_level=OLDEST_LEVEL)
+    asked = pb.RequireLevelRequest(feature_level=SUPPORTED_LEVEL)
     error = await refusal(driver.controller.require_level(asked, T))
     assert (error.reason, "[3]" in error.message) == (Reason.UNSUPPORTED, True)
     await driver.register(3)
     for _ in range(2):
         assert (await driver.controller.require_level(asked, T)).metadata_version == driver.view.image.version
-        assert driver.view.image.feature_level == KAFKA_LEVEL
+        assert driver.view.image.feature_level == SUPPORTED_LEVEL
     newer = pb.RequireLevelRequest(feature_level=SUPPORTED_LEVEL + 1)
     assert (await refusal(driver.controller.require_level(newer, T))).reason is Reason.UNSUPPORTED
     await driver.controller.stop()

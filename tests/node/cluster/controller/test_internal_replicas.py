@@ -13,9 +13,8 @@ from penstock.node.cluster.controller import internal_replicas, topics
 from penstock.node.services.health.problems import warnings
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.health_advice import advice_for_all
-from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
+from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC, TopicInfo
-from penstock.raft.metadata.topic_rules import RULES_LEVEL
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T
 from tests.node.cluster.controller.test_placement import image_of
 from tests.waiting import until
@@ -128,18 +127,6 @@ async def test_the_topics_grow_with_the_voters_and_the_minimum_follows_when_all_
     assert shapes == [((1, 1), (1, 1)), ((3, 1), (3, 2)), ((3, 2), (3, 2)), ((5, 2), (5, 3))]
     await cluster.change_voter(5, voter=False)
     assert cluster.shapes() == {(5, 2)}
-
-
-async def test_the_minimum_follows_in_a_cluster_that_an_earlier_version_has_founded(cluster: Cluster) -> None:
-    """With a minimum of 1, three replicas could lose committed offsets with one disk."""
-    cluster.found_at(RULES_LEVEL - 1)
-    cluster.supported_level = SUPPORTED_LEVEL
-    await cluster.found(1, 1)
-    for node_id in (2, 3):
-        await cluster.register(node_id)
-        await cluster.change_voter(node_id, voter=True)
-        await cluster.catch_up()
-    assert cluster.shapes() == {(3, 2)}
 
 
 async def test_fewer_replicas_stay_and_health_names_the_commands(cluster: Cluster) -> None:

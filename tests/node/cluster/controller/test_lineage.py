@@ -2,13 +2,10 @@
 
 import pytest
 
-from penstock.node.cluster.controller.topics import plan_create
 from penstock.protocol.lineage import MAX_ANCESTORS, NO_LINEAGE, LineageGap, TopicLineage
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
-from penstock.raft.metadata.command import LINEAGE_LEVEL, RESTORE_LEVEL, level_of
 from penstock.raft.metadata.topic_config import InvalidConfigError, altered, initial
-from penstock.v1.topic_service_pb2 import CreateTopicRequest, TopicConfig
-from tests.raft.metadata.metadata_world import World
+from penstock.v1.topic_service_pb2 import TopicConfig
 
 A, B = b"a" * 16, b"b" * 16
 OF_A = f"{A.hex()}:5,9"
@@ -54,13 +51,3 @@ def test_a_topic_that_begins_empty_continues_none():
 def test_an_invalid_lineage_is_refused(text):
     with pytest.raises(InvalidConfigError, match="lineage"):
         initial(TopicConfig(lineage=text, restoring="backup"), 1)
-
-
-def test_a_cluster_with_an_older_node_restores_without_a_lineage():
-    world, levels = World.with_nodes(2, level=LINEAGE_LEVEL - 1), []
-    world.supported_level = LINEAGE_LEVEL
-    request = CreateTopicRequest(name="t", replication_factor=1, config=TopicConfig(lineage=OF_A, restoring="backup"))
-    for node_id in (1, 2):
-        world.register(node_id)
-        levels.append(level_of(plan_create(world.image, request, B, 0).command))
-    assert levels == [RESTORE_LEVEL, LINEAGE_LEVEL]

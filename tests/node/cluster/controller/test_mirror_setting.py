@@ -8,11 +8,8 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller.topics import plan_add
-from penstock.node.services.admin.topic_service import TopicService
-from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import MIRROR_LEVEL
 from penstock.v1 import common_pb2
 from penstock.v1 import topic_service_pb2 as v1
 from tests.cluster.mirrors.mirror_calls import ORIGIN, setting
@@ -96,15 +93,6 @@ async def test_rule_63_partitions_that_were_planned_for_a_former_token_are_not_a
     assert len((await driver.add(partitions=2, expected_mirror=SECOND)).topic.partitions) == 2
 
 
-async def test_nodes_of_an_earlier_version_prevent_mirrors() -> None:
-    driver = ControllerDriver()
-    driver.found_at(MIRROR_LEVEL - 1)
-    driver.supported_level = MIRROR_LEVEL - 1
-    await driver.rule()
-    assert (await refusal(driver.create(config={"mirror": FIRST}))).reason is Reason.UNSUPPORTED
-    await driver.controller.stop()
-
-
 async def test_the_log_tells_the_life_of_a_mirror(driver: ControllerDriver, caplog) -> None:
     await driver.create("new", config={"mirror": (present := setting(""))})
     for mirror in (FIRST, setting(""), setting("last", is_closing=True), ""):
@@ -117,18 +105,3 @@ async def test_the_log_tells_the_life_of_a_mirror(driver: ControllerDriver, capl
         "the promotion of topic 'new' has begun",
         "topic 'new' was promoted: it is no longer a mirror of 'orders' in cluster 'east'",
     ]
-
-
-async def test_a_node_passes_no_mirror_to_a_controller_that_may_ignore_it() -> None:
-    driver = ControllerDriver()
-    driver.found_at(MIRROR_LEVEL - 1)
-    driver.supported_level = MIRROR_LEVEL - 1
-    await driver.rule()
-    service = TopicService(None, MetadataReader(driver.view, lambda: True), controller=None)
-    for call in (
-        service.CreateTopic(v1.CreateTopicRequest(name="new", config={"mirror": FIRST}), None),
-        service.AlterTopic(v1.AlterTopicRequest(name="orders", expected_mirror=FIRST), None),
-        service.AddPartitions(v1.AddPartitionsRequest(name="orders", partitions=2, expected_mirror=FIRST), None),
-    ):
-        assert (await refusal(call)).reason is Reason.UNSUPPORTED
-    await driver.controller.stop()

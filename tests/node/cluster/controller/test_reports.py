@@ -5,7 +5,6 @@ from penstock.node.cluster.controller.heartbeats import full_members
 from penstock.node.cluster.controller.shell import _decision_line
 from penstock.node.cluster.controller.topics import plan_create
 from penstock.raft.metadata.command import encode
-from penstock.raft.metadata.image import NO_LEADER
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_run import HEARTBEAT_MS, PREFERRED_MS, WALL_MS, ControllerRun
@@ -86,20 +85,6 @@ def test_an_unknown_state_of_a_newer_node_is_taken_for_none() -> None:
     rule = ruled()
     rule.heartbeat(3, store_state=77)
     assert rule.settle() == []
-
-
-def test_the_feature_level_is_raised_when_it_is_first_needed_and_all_nodes_know_it() -> None:
-    rule = ruled(level=2)
-    rule.stores[3] = FULL
-    assert rule.run(4 * HEARTBEAT_MS) == []
-    rule.world.supported_level = 3
-    for node_id in (1, 2, 3):
-        rule.world.register(node_id)
-    kinds = rule.run(2 * HEARTBEAT_MS)
-    assert kinds[:2] == ["raise_feature_level", "note_store_state"]
-    assert rule.world.image.nodes[3].store_state == FULL
-    assert 3 not in rule.world.partition().isr
-    assert rule.world.partition().leader != NO_LEADER
 
 
 def test_the_answer_has_the_median_of_the_live_nodes_clocks() -> None:

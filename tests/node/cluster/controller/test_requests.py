@@ -15,7 +15,6 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.records import config_record
-from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal, registration
 from tests.node.cluster.fake_consensus import REFUSED, UNKNOWN
@@ -253,38 +252,6 @@ async def test_invalid_settings_are_refused_by_name(driver: ControllerDriver) ->
         assert (error.reason, error.metadata["setting"]) == (Reason.INVALID_CONFIG, setting)
 
 
-async def test_settings_of_compaction_raise_the_feature_level_once_every_node_knows_it() -> None:
-    driver = ControllerDriver()
-    driver.found_at(2)
-    await driver.rule(nodes=0)
-    for node_id in (1, 2, 3):
-        await driver.register(node_id, supported_level=3 if node_id > 1 else 2)
-    await driver.create("former", config=v1.TopicConfig(retention_bytes=5))
-    compacted = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT)
-    for work in (
-        driver.create(config=compacted),
-        driver.create(config=compacted, validate_only=True),
-        driver.alter("former", config=v1.TopicConfig(min_dirty_ratio=0.1)),
-        driver.alter("former", config=v1.TopicConfig(min_dirty_ratio=0.1), validate_only=True),
-    ):
-        error = await refusal(work)
-        assert error.reason is Reason.UNSUPPORTED
-        assert "nodes [1] do not" in error.message
-    assert (
-        await driver.alter("former", config=v1.TopicConfig(min_dirty_ratio=0.5))
-    ).topic.config.min_dirty_ratio == 0.5
-    assert driver.view.image.feature_level == 2
-    await driver.register(1, supported_level=3)
-    await driver.create(config=compacted, validate_only=True)
-    assert driver.view.image.feature_level == 2
-    created = (await driver.create(config=compacted)).topic
-    assert created.config.cleanup_policy == common.CLEANUP_POLICY_COMPACT
-    assert driver.view.image.feature_level == 3
-    altered = (await driver.alter("former", config=v1.TopicConfig(min_dirty_ratio=0.1))).topic
-    assert altered.config.min_dirty_ratio == 0.1
-    await driver.controller.stop()
-
-
 async def test_an_unknown_topic_is_neither_altered_nor_deleted(driver: ControllerDriver) -> None:
     assert (await refusal(driver.alter("nix"))).reason is Reason.UNKNOWN_TOPIC
     assert (await refusal(driver.add("nix", partitions=2))).reason is Reason.UNKNOWN_TOPIC
@@ -382,13 +349,10 @@ def starts(*names: str) -> list[bytes]:
     return [id16(name) for name in names]
 
 
-@pytest.mark.parametrize("names_what_it_follows", [True, False], ids=["", "nodes of version 0.1"])
-async def test_rule_27_a_late_registration_of_a_former_process_has_no_effect(
-    driver: ControllerDriver, *, names_what_it_follows: bool
-) -> None:
+async def test_rule_27_a_late_registration_of_a_former_process_has_no_effect(driver: ControllerDriver) -> None:
     await driver.create()
     for node_id in (1, 2, 3):
-        first = driver.view.image.nodes[node_id].node_epoch if names_what_it_follows else None
+        first = driver.view.image.nodes[node_id].node_epoch
         own = f"start-{node_id}"
         late = driver.register(node_id, first, start_ids=starts(own, "second"))  # its process ended without an answer
         present = await driver.register(node_id, first, start_ids=starts(own, "second", "third"))
@@ -823,21 +787,6 @@ async def test_a_planned_move_yields_to_a_move_that_overtakes_it_but_not_to_a_ch
     driver.raft.before_apply.append(lambda: apply_first(driver, first))
     assert await planned(driver, topic_id, [1, 2, 3], [1, 2, 4]) == (metadata.REFUSAL_STALE if is_moved else 0)
     assert driver.view.image.topics[topic_id].partitions[0].target == target
-
-
-async def test_the_first_reassignment_raises_the_feature_level_once_every_node_knows_it() -> None:
-    driver = ControllerDriver()
-    driver.found_at(1)
-    await driver.rule(3)
-    await driver.register(4, supported_level=1)
-    topic_id = (await driver.create(assignments=assigned([1, 2, 3]))).topic.topic_id
-    request = pb.ReassignPartitionsRequest(targets=[pb.PartitionTarget(topic_id=topic_id, replicas=[2, 3, 4])])
-    assert (await refusal(driver.controller.reassign_partitions(request, T))).reason is Reason.UNSUPPORTED
-    assert driver.view.image.feature_level == 1
-    await driver.register(4)
-    assert await reassigned(driver, (topic_id, 0, [2, 3, 4])) == [0]
-    assert driver.view.image.feature_level == 2
-    await driver.controller.stop()
 
 
 async def test_too_many_reassignments_are_refused(driver: ControllerDriver) -> None:

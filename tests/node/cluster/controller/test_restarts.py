@@ -10,7 +10,7 @@ import pytest
 from penstock.client.local.ports import free_ports
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller import ControllerClient, restarts
+from penstock.node.cluster.controller import restarts
 from penstock.node.cluster.controller.restarts import GRACE_MS, RESERVED_MS, RestartReservations
 from penstock.node.cluster.downtime_checks import NO_FAULTS
 from penstock.node.cluster.node_admin import reserve_downtime
@@ -22,7 +22,6 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as v1
 from tests.mutation import SourceMutant
 from tests.node.cluster.controller.test_raft import controller_of
-from tests.node.cluster.forwarders import at_once, forwarder_over
 from tests.node.cluster.metadata_cluster import WAIT_S, MetadataCluster
 from tests.raft.metadata.metadata_world import World
 
@@ -98,15 +97,6 @@ async def test_a_node_names_a_request_without_an_id_before_it_sends_it_twice():
     assert (await ask(v1.CheckDowntimeRequest(node_id=1), NO_FAULTS, WAIT_S)).objections
     with pytest.raises(PenstockError, match="request_id has 1000 characters"):
         await ask(v1.CheckDowntimeRequest(node_id=1, request_id="x" * 1000), NO_FAULTS, WAIT_S)
-
-
-async def test_under_an_older_controller_no_release_is_advised():
-    cluster = Cluster(level=15)
-    assert not await cluster.ask(1)
-    (said,) = cluster.restarts.objections([2], controller=3)
-    assert "--release" not in said
-    assert "the controller has an older version" in said
-    assert "--dry-run" in said
 
 
 async def test_rule_83_the_reservation_lasts_until_another_process_is_in_sync():
@@ -191,16 +181,6 @@ async def test_rule_83_a_reservation_outlives_the_controller(tmp_path):
         (holder,) = (node.node_id for node, said in zip(cluster.up, answers, strict=True) if not said)
         await (await controller_of(cluster)).stop()
         assert any(text.startswith(f"node {holder} was told") for text in await ask(cluster.up[0], holder % 3 + 1))
-
-
-async def test_an_older_controller_is_not_asked_and_the_answer_says_so():
-    older = MetadataCache(World.with_nodes(3, level=15).image)
-    client = ControllerClient(
-        2, SimpleNamespace(view=older), lambda: 1, forwarder_over(lambda _: None), until_usable=at_once
-    )
-    answer = await reserve_downtime(client, older.image, v1.CheckDowntimeRequest(node_id=1), NO_FAULTS, 1.0)
-    assert (list(answer.objections), answer.reserved_ms) == ([], 0)
-    assert answer.caveat == "nothing is reserved, because the controller has an older version"
 
 
 AT_ONCE = test_rule_83_of_two_callers_at_once_one_is_told_to_go

@@ -10,7 +10,7 @@ from penstock.node.cluster.controller.topics import TopicChangePlan, plan_add, p
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import EXPLICIT_LEVEL, NO_CLEANUP_LEVEL, encode, level_of
+from penstock.raft.metadata.command import NO_CLEANUP_LEVEL, encode, level_of
 from penstock.raft.metadata.image import TopicConfig, TopicInfo
 from penstock.v1 import topic_service_pb2 as v1
 from penstock.v1.common_pb2 import CLEANUP_POLICY_NONE
@@ -93,17 +93,6 @@ def test_settings_change_and_are_reset(world: World) -> None:
     plan = plan_alter(world.image, request)
     assert done(world, plan).config == plan.topic.config == TopicConfig(2, max_batch_bytes=4096)
     assert plan_alter(world.image, request).command is None, "it is so already"
-
-
-def test_a_cluster_of_a_lower_level_forgets_which_settings_were_set_to_their_defaults(world: World) -> None:
-    """Nothing depends on it, and after a higher level no older version could join."""
-    asked = v1.TopicConfig(explicit=["retention_time"])
-    assert done(world, create(world, config=asked)).config.explicit == {"retention_time"}
-    image = replace(world.image, feature_level=EXPLICIT_LEVEL - 1)
-    plan = plan_create(image, v1.CreateTopicRequest(name="other", config=asked), NEW_ID, 7)
-    assert plan.command is not None
-    assert level_of(plan.command) == 1
-    assert plan_alter(image, v1.AlterTopicRequest(name="t", config=asked)).command is None
 
 
 def test_added_partitions_are_placed_as_assigned(world: World) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.coordinators.queue.messages import WorkerRequest, decode_request, decode_response, encode_request
+from penstock.node.coordinators.queue.messages import WorkerRequest, decode_request, encode_request
 from penstock.node.coordinators.queue.operations import describe
 from penstock.node.coordinators.queue.queue import IDLE_MS, WAKE_MS
 from tests.node.coordinators.queue.stand import MAILS, QUEUE, QUEUE_ID, WALL_MS, Stand, offsets_of
@@ -77,6 +77,5 @@ def test_a_new_coordinator_says_that_it_may_not_know_all_workers():
     assert knows_workers()
 
 
-def test_a_watch_passes_between_nodes_and_an_older_answer_says_that_it_cannot():
+def test_a_watch_passes_between_nodes():
     assert decode_request(encode_request(WATCH)).is_watch
-    assert not decode_response(b"").can_watch

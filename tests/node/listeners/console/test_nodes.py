@@ -1,17 +1,14 @@
 """What the console makes of the answers of nodes, and of their silence."""
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from penstock.internal.v1.figures_pb2 import GetFiguresRequest, GetFiguresResponse
+from penstock.internal.v1.figures_pb2 import GetFiguresResponse
 from penstock.node.listeners.console.nodes import LogSizes, link_failure
-from penstock.node.parts.figures import FIGURES_LEVEL, FiguresService
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.v1.cluster_service_pb2 import GetBrokerUsageResponse
 
 pytestmark = pytest.mark.long
 
@@ -36,15 +33,3 @@ def test_a_link_works_only_if_both_nodes_are_heard_of() -> None:
     failures = {1: {3: "refused"}, 2: {}}
     links = [(1, 2), (1, 3), (2, 3), (3, 1)]
     assert [link_failure(failures, *link) for link in links] == ["", "refused", None, None]
-
-
-def test_an_older_node_is_not_asked() -> None:
-    """Its answer that it lacks the method would close the channel under the calls of clients."""
-    older = SimpleNamespace(fenced=False, supported_level=FIGURES_LEVEL - 1)
-    view = SimpleNamespace(image=SimpleNamespace(nodes={2: older}))
-    without_forwarder: Any = SimpleNamespace(cluster=SimpleNamespace(view=view))
-    config: Any = SimpleNamespace(node_id=1)
-    service = FiguresService(config, without_forwarder, GetBrokerUsageResponse)
-    answer = asyncio.run(service.of_nodes([2], GetFiguresRequest()))[2]
-    assert isinstance(answer, PenstockError)
-    assert answer.reason is Reason.UNSUPPORTED

@@ -117,15 +117,13 @@ class Pair:
         """Change the follower's registration."""
         self.image = replace(self.image, nodes={**self.image.nodes, 2: replace(self.image.nodes[2], **fields)})
 
-    async def connect(self, *, is_old: bool = False) -> None:
-        """Open a new stream, as far as the follower's request for a session. `is_old`: of the previous version."""
+    async def connect(self) -> None:
+        """Open a new stream, as far as the follower's request for a session."""
         self._streams += 1
         sent: asyncio.Queue[bytes] = asyncio.Queue()
 
         async def read() -> object:
-            fields, whole = REQUESTS.read(await sent.get())
-            whole.hello.serves_consumers &= not is_old
-            return fields, whole
+            return REQUESTS.read(await sent.get())
 
         self.link = ReplicaFetcher(self.follower, 1, random.Random(0), lambda: self._streams)
         self.stream = FollowerStream(self.leader, SimpleNamespace(read=read))
@@ -155,8 +153,8 @@ class Pair:
         self.settle()
 
 
-async def pair_with(records: int, *, is_old: bool = False) -> Pair:
+async def pair_with(records: int) -> Pair:
     pair = Pair()
-    await pair.connect(is_old=is_old)
+    await pair.connect()
     pair.write(records)
     return pair

@@ -183,8 +183,6 @@ async def test_rule_90_the_leader_names_only_a_follower_that_can_serve() -> None
         fault(pair)
         data = await pair.leader.kafka()
         assert (data.preferred_read_replica, bool(data.records)) == (-1, True)
-    pair = await pair_with(1, is_old=True)
-    assert (await pair.leader.kafka()).records
 
 
 async def test_rule_90_the_leader_checks_the_position_first() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.partitions.replication.events import ANY_START, SendLogStartState, StartReplicating
+from penstock.node.partitions.replication.events import HIGHEST_OFFSET, SendLogStartState, StartReplicating
 from penstock.node.partitions.replication.leader import LeaderCore
 from tests.mutation import Edit
 from tests.node.partitions.replication.test_rules import (
@@ -46,13 +46,13 @@ def test_rule_76_a_leader_that_is_alone_gives_way_only_to_who_has_all_that_is_co
 
 def test_rule_76_a_new_leader_with_a_low_watermark_lets_no_member_start_again() -> None:
     leader = leader_of(bounds(10, mark=0), isr=(A, B, C))
-    outputs = leader.on_open(B, session(B), at(12)._replace(tombstones_below=ANY_START))
+    outputs = leader.on_open(B, session(B), at(12)._replace(tombstones_below=HIGHEST_OFFSET))
     assert (proposal_in(outputs).lost, outputs[1:]) == ((B,), [over(B)])
 
 
 def test_rule_76_a_member_of_the_elr_is_copied_anew_only_after_it_has_left() -> None:
     leader = LeaderCore(A, view_of((A,), elr=frozenset({B})), bounds(10, mark=6), LAG_MS, 0)
-    asking = at(8)._replace(tombstones_below=ANY_START)
+    asking = at(8)._replace(tombstones_below=HIGHEST_OFFSET)
     outputs = leader.on_open(B, session(B), asking)
     assert (proposal_in(outputs).isr, outputs[1:]) == ((A, B), [over(B)])
     leaving = proposal_in(leader.on_view(view_of((A, B), 2), 0))
@@ -64,7 +64,7 @@ def test_rule_76_a_member_of_the_elr_is_copied_anew_only_after_it_has_left() -> 
 
 def test_rule_76_another_member_of_the_elr_joins_first_so_that_it_stays_eligible() -> None:
     """C cannot reach the start of the epoch if the leader's end is damaged."""
-    asking = at(8)._replace(tombstones_below=ANY_START)
+    asking = at(8)._replace(tombstones_below=HIGHEST_OFFSET)
     leader = LeaderCore(A, view_of((A,), elr=frozenset({B, C})), bounds(10, mark=6), LAG_MS, 0)
     join(leader, C, 6)
     first = proposal_in(leader.on_open(B, session(B), asking))
@@ -78,14 +78,14 @@ def test_rule_76_no_member_joins_first_if_the_elr_stays_anyway() -> None:
     view = view_of((A,), elr=frozenset({B, C}))._replace(min_insync_replicas=3)
     leader = LeaderCore(A, view, bounds(10, mark=6), LAG_MS, 0)
     join(leader, C, 6)
-    assert proposal_in(leader.on_open(B, session(B), at(8)._replace(tombstones_below=ANY_START))).isr == (A, B)
+    assert proposal_in(leader.on_open(B, session(B), at(8)._replace(tombstones_below=HIGHEST_OFFSET))).isr == (A, B)
 
 
 @pytest.mark.parametrize(("elr", "offset"), [({B}, 6), ({B, C}, 5)])
 def test_rule_76_no_replica_joins_first_that_may_lack_committed_records(elr: set[int], offset: int) -> None:
     leader = LeaderCore(A, view_of((A,), elr=frozenset(elr)), bounds(10, mark=6), LAG_MS, 0)
     join(leader, C, offset)
-    assert proposal_in(leader.on_open(B, session(B), at(8)._replace(tombstones_below=ANY_START))).isr == (A, B)
+    assert proposal_in(leader.on_open(B, session(B), at(8)._replace(tombstones_below=HIGHEST_OFFSET))).isr == (A, B)
 
 
 @pytest.mark.parametrize("piece", ["self._repairing_below = tombstones_below", "each.acked < tombstones_below"])

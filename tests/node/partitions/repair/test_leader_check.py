@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.partitions.repair import copier, leader_check
+from penstock.node.partitions.repair import leader_check
 from penstock.node.partitions.repair.copier import RangeCopier
 from penstock.node.partitions.repair.leader_check import LeaderChecks
 from tests.waiting import poll_until
@@ -47,7 +47,6 @@ class Leader:
         ({2: "damage"}, [0, 1, 2, 2, 3, 0, 1, 2, 3]),
         ({2: "damage", 6: "does not answer"}, [0, 1, 2, 2, 3, 0, 1, 1, 2, 3]),
         ({2: "damage", 6: "damage"}, [0, 1, 2, 2, 3, 0, 1, 1, 2, 3, 0, 1, 2, 3]),
-        ({0: copier.OUTDATED}, [0]),
     ],
 )
 async def test_rule_75_a_leader_reads_its_log_again_after_each_damage_and_once_after_failed_calls(

@@ -5,12 +5,9 @@ import pytest
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions import producer_state
 from penstock.node.partitions.producer_state import ProducerStateManager
-from penstock.node.partitions.replication.events import ANY_START, FollowerPosition
 from penstock.node.partitions.replication.tail import BATCH_OVERHEAD_BYTES, LogTailCache, TailCacheBudget
 from penstock.node.partitions.replication.wire import (
-    REQUESTS,
     RESPONSES,
-    ReplicateRequestFields,
     ReplicateResponseFields,
     batches_of,
     seed_message,
@@ -46,21 +43,6 @@ def test_batches_and_progress_come_through_whole(size: int) -> None:
     )
     ((_, _, received),) = RESPONSES.read(data)[0].appends
     assert batches_of(received) == (batches, [(0, 1, 4), (1, 2, 4)], size_of(batches))
-
-
-def test_what_older_nodes_leave_out_has_its_meaning() -> None:
-    """Those before 0.6 do not name the usual type of timestamps, and those of 0.1 no accepted start."""
-    response = pb.ReplicateResponse()
-    response.appends.add().batches.add(leader_epoch=4, append_time_ms=99, batch=batch(0).payload)
-    ((_, _, received),) = RESPONSES.read(response.SerializeToString())[0].appends
-    assert batches_of(received)[0] == (batch(0),)
-    request = pb.ReplicateRequest()
-    request.fetches.add(slot=1, position=pb.FetchPosition(fetch_offset=5, last_epoch=-1))
-    request.fetches.add(slot=2, position=pb.FetchPosition(fetch_offset=5, accepted_start=0))
-    fetches = REQUESTS.read(request.SerializeToString())[0].fetches
-    assert fetches == [(1, FollowerPosition(0, 5, -1, 0, 0, ANY_START)), (2, FollowerPosition(0, 5, 0, 0, 0, 0))]
-    written = pb.ReplicateRequest.FromString(REQUESTS.write(ReplicateRequestFields(0, fetches[1:], 0, 0)))
-    assert list(written.fetches) == [request.fetches[1]]
 
 
 def test_a_seed_comes_through_whole() -> None:

@@ -131,7 +131,6 @@ def test_what_nodes_know_of_themselves_is_one_line(of: Callable[[int], Iterable[
     assert texts([alone]) == [alone.message]
     first, second = told((1, 2), of)
     assert texts([replace(first, message="other words"), second]) == [text]
-    assert texts([replace(first, details={}), second]) == [text]  # an older node sends no details
 
 
 def test_the_figures_of_many_nodes_are_cut_short() -> None:
@@ -153,11 +152,6 @@ def test_a_shared_line_says_only_what_the_message_does() -> None:
     for reason, row in CONDITIONS.items():
         assert names(row.each) <= names(row.one), reason
         assert names(row.many) == ({"nodes"} if row.many else set()), reason
-
-
-def test_other_words_of_an_older_node_keep_their_lines() -> None:
-    found = [HealthProblem("STORE_FULL", f"node {node} has no room", {"node_id": str(node)}) for node in (1, 2)]
-    assert texts(found) == ["node 1 has no room", "node 2 has no room"]
 
 
 def test_the_advice_is_for_all_nodes_of_the_line() -> None:

@@ -17,6 +17,7 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network import in_flight_limit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
+from penstock.node.services.records import publish_delivery
 from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD, MULTIPLEXED_BYTES
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
@@ -24,7 +25,6 @@ from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.protocol.address import Address
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
@@ -68,11 +68,12 @@ class Leader(forward_pb2_grpc.ForwardServiceServicer):
         return response.publish.records[0].SerializeToString()
 
 
-@pytest.fixture(params=[MULTIPLEXED_LEVEL - 1, MULTIPLEXED_LEVEL], ids=["unary", "multiplexed"])
-async def leader(request: pytest.FixtureRequest) -> Any:
+@pytest.fixture(params=[0, MULTIPLEXED_BYTES], ids=["unary", "multiplexed"])
+async def leader(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr(publish_delivery, "MULTIPLEXED_BYTES", request.param)
     server, leader = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),)), Leader()
     add_MultiplexServiceServicer_to_server(MultiplexService({FORWARD_METHOD: leader.answer_multiplexed}), server)
-    node = NodeInfo(LEADER, 1, b"store", b"start", Address("h", 1), Address("p", 1), supported_level=request.param)
+    node = NodeInfo(LEADER, 1, b"store", b"start", Address("h", 1), Address("p", 1))
     image = replace(IMAGE, nodes={LEADER: node})
     forward_pb2_grpc.add_ForwardServiceServicer_to_server(leader, server)
     port = server.add_insecure_port("127.0.0.1:0")
@@ -107,16 +108,10 @@ async def test_a_leader_that_has_not_heard_of_a_new_topic_is_asked_again(leader:
 
 
 @pytest.mark.parametrize("size", [100, MULTIPLEXED_BYTES])
-async def test_only_small_batches_travel_on_the_stream_and_only_to_a_leader_that_takes_them(leader, size) -> None:
+async def test_only_small_batches_travel_on_the_stream(leader, size) -> None:
     leader.refusals = []
     await leader.publisher.publish(pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=bytes(size))]), 60.0)
-    takes_them = leader.view.image.nodes[LEADER].supported_level == MULTIPLEXED_LEVEL
-    assert (leader.asked, leader.multiplexed) == (1, int(takes_them and size == 100))
-
-
-async def test_a_leader_that_went_back_to_an_older_version_is_asked_again_until_it_has_registered(leader: Any) -> None:
-    leader.refusals = [PenstockError(Reason.UNSUPPORTED, f"this node does not offer {FORWARD_METHOD}")]
-    assert [record.offset for record in (await publish(leader)).records] == [7]
+    assert (leader.asked, leader.multiplexed) == (1, int(size < publish_delivery.MULTIPLEXED_BYTES))
 
 
 async def test_a_topic_that_is_deleted_meanwhile_is_unknown(leader: Any) -> None:

@@ -1,13 +1,12 @@
 """Who assigns in a classic group, and how a running group goes from the server's assignor to its members' own."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
 from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.groups.assignor_choice import SERVER_ONLY, Assigner, assigner_for
-from penstock.node.listeners.kafka.groups.classic_apis import CHOICE_MS, _assignors, heartbeat, join_group, sync_group
+from penstock.node.listeners.kafka.groups.classic_apis import CHOICE_MS, heartbeat, join_group, sync_group
 from penstock.node.listeners.kafka.groups.consumer_protocol import write_subscription
 from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
 from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequestProtocol
@@ -159,14 +158,3 @@ async def test_the_server_goes_on_assigning_beside_a_member_of_grpc(stand: Stand
     await rest()
     assert [member.topics for member in stand.world.image.groups[GROUP].members.values()] == [("t",), ("t",)]
     joining.cancel()
-
-
-@pytest.mark.parametrize(
-    ("oldest_level", "named", "counted"),
-    [(21, ["own", "range"], ["own", "range"]), (20, ["own", "range"], ["range"]), (20, ["own"], ["own"])],
-)
-def test_an_own_assignor_is_preferred_only_if_every_node_could_coordinate_its_group(oldest_level, named, counted):
-    nodes = {1: SimpleNamespace(supported_level=21), 2: SimpleNamespace(supported_level=oldest_level)}
-    context = SimpleNamespace(services=SimpleNamespace(image=SimpleNamespace(nodes=nodes)))
-    request = SimpleNamespace(protocols=[SimpleNamespace(name=name) for name in named])
-    assert _assignors(request, context) == counted
