@@ -5,7 +5,6 @@ Pods may wait longer than any step does, so one that waits in vain fails its ste
 
 import json
 import re
-import signal
 import subprocess
 import threading
 import time
@@ -18,7 +17,7 @@ import pytest
 from penstock.chaos.toxiproxy import ToxiproxyServer
 from tests.client.backup.seaweed import BUCKET, seaweed
 from tests.suites.chart import control_plane, provider
-from tests.suites.chart.control_plane import HOST, Object, api, until
+from tests.suites.chart.control_plane import HOST, api, until
 from tests.suites.chart.kubelet import TICK_S, Kubelet
 from tests.suites.chart.release import CHART, DNS_ANNOTATION, Release
 from tests.suites.chart.suite import HOME, ROOT
@@ -138,23 +137,6 @@ def check_by_the_manual(release: Release, settings: str) -> str:
     script = re.sub(r"\b(helm|kubectl) ", rf"\1 --namespace {release.name} ", script)
     script = script.replace("--show-only", f"{settings} --show-only")
     return subprocess.run(["sh", "-ec", script], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
-
-
-def restart_during_a_rollout(release: Release, settings: str) -> None:
-    """Begin an upgrade whose first pod does not start, and see that the container of another starts again."""
-    release.kubelet.held.add(f"{release.name}-3")
-    release.run(f"helm upgrade {release.name} {CHART} --reuse-values {settings}")
-    pod = release.kubelet.pods[f"{release.name}-1"]
-    former = pod.running
-    former.send(signal.SIGKILL)
-    until(lambda: pod.running is not former, what="a new container")
-    until(lambda: is_ready(pod.found), what="the former pod to be ready")
-    release.kubelet.held.clear()
-    release.wait()
-
-
-def is_ready(pod: Object) -> bool:
-    return any((one["type"], one["status"]) == ("Ready", "True") for one in pod["status"]["conditions"])
 
 
 class TestNew:

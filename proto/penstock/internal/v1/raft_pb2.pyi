@@ -153,7 +153,7 @@ class RaftHello(_message.Message):
     address: _builtins.str
     """"host:port" of the sender's peer listener, for messages to operators"""
     takes_parts: _builtins.bool
-    """the sender understands MessagePart. A peer that does not is too old, and is refused"""
+    """the sender understands MessagePart"""
     @_builtins.property
     def journal_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """as in Addressee, but whenever cluster_uuid begins with "upgraded:" """

@@ -71,9 +71,7 @@ class ReplicateRequest(_message.Message):
     """
     cold_credit_bytes: _builtins.int
     seed_credit: _builtins.int
-    """Added to the number of SeedPortions that the leader may send. A follower that grants none in the first message
-    (0.8 and older) gets all producers in the PartitionSeed.
-    """
+    """Added to the number of SeedPortions that the leader may send."""
     @_builtins.property
     def hello(self) -> Global___Hello:
         """In the first message, and only there."""
@@ -123,7 +121,7 @@ class Hello(_message.Message):
     stream_number: _builtins.int
     """Higher than that of every earlier stream of this node_epoch to this leader."""
     serves_consumers: _builtins.bool
-    """The follower's version serves consumers, so the leader may send them there (rule 90)."""
+    """Always true. A leader of 0.21 sends consumers only to a follower that says so (rule 90)."""
     def __init__(
         self,
         *,
