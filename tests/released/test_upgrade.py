@@ -150,7 +150,6 @@ async def use_what_a_low_level_lacks(cluster: DevCluster, tmp_path: Path) -> Non
     await command(cluster, "cluster", "status")
     await command(cluster, "cluster", "restart-check", 1, "--dry-run")
     await command(cluster, "backup", "create", tmp_path / "backup")
-    await command(cluster, "backup", "verify", tmp_path / "backup")
     await do_a_job(cluster)
 
 

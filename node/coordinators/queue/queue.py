@@ -412,7 +412,7 @@ class Queue:
         lease, is_suspect = b"", False
         if delivery is not None:
             jobs, lease, is_suspect = delivery.jobs, delivery.lease.number, delivery.is_suspect
-        fields = call.results, jobs, lease, self._lease_ms(call), waited_ms, is_suspect, False, True
+        fields = call.results, jobs, lease, self._lease_ms(call), waited_ms, is_suspect, False
         self._answers.append((call, new(WorkerResponse, fields)))
 
     def _lease_ms(self, call: WorkerCall) -> int:

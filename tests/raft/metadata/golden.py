@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.raft.metadata.command import TRANSACTION_LEVEL, encode
+from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC
 from penstock.raft.metadata.queues import QueueSettings, settings_record
 from penstock.raft.metadata.records import config_record, encode_image
@@ -741,7 +741,7 @@ def _make_transactions(world: World) -> None:
         partitions=[placement(replicas) for replicas in ((1, 2, 3), (2, 3, 1), (3, 1, 2))],
         internal=True,
     )
-    world.apply(encode(pb.MetadataCommand(create_topic=created, feature_level=TRANSACTION_LEVEL)))
+    world.apply(encode(pb.MetadataCommand(create_topic=created, feature_level=5)))
 
 
 HISTORIES = {

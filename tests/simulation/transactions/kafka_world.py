@@ -12,10 +12,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from penstock.node.partitions.batch_formats import KAFKA_LEVEL
 from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.batch import read as read_records
 from penstock.protocol.payload import record_batch_of
+from penstock.raft.metadata.command import KAFKA_LEVEL
 from tests.node.partitions.replica import COMMITTED
 from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.kafka_client import (

@@ -68,11 +68,11 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
 )
 from penstock.node.listeners.kafka.metadata import response
 from penstock.node.listeners.kafka.server.versions import APIS
-from penstock.node.partitions.batch_formats import KAFKA_LEVEL
 from penstock.node.process.counters import UNKNOWN_RACK, NodeCounters
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.raft.metadata.command import KAFKA_LEVEL
 from tests.node.coordinators.group.membership.metadata import metadata
 
 pytestmark = pytest.mark.quick
