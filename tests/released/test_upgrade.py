@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from penstock.client import Admin, Producer
+from penstock.client import Admin, Producer, TopicPartition
 from penstock.client.cli import run
 from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError
 from penstock.client.local.plan import make_plan
@@ -254,7 +254,7 @@ async def test_a_node_that_never_returns_after_a_full_stop_can_be_removed(tmp_pa
             (warning,) = (one for one in (await admin.health()).warnings if one.reason == "MIXED_VERSIONS")
             assert "on [3]" in warning.message
             await command(cluster, "cluster", "remove-voter", 3, "--wait")
-            await command(cluster, "topic", "alter", "t", "--replication-factor", 2, "--wait", "--yes")
+            await admin.reassign_partitions({TopicPartition("t", partition): [1, 2] for partition in range(3)})
             await command(cluster, "broker", "decommission", 3)
             assert [broker.node_id for broker in await admin.list_brokers()] == [1, 2]
         assert await values_in(cluster, "t") == [[b"old"]] * 3

@@ -118,6 +118,8 @@ class ControllerCore:
 
     def trouble(self, node_id: int, now_ms: int) -> str:
         """Say why a node has to be fenced."""
+        if self._upgrade.is_absent(node_id):
+            return "the cluster is upgraded without it"
         return self._sessions.trouble(node_id, now_ms)
 
     def rest_ms(self, now_ms: int) -> int:

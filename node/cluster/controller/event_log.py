@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.topics import setting_values
+from penstock.node.cluster.controller.upgrade import is_renewal
 from penstock.node.cluster.flapping_log import NodeEvent
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
@@ -40,7 +41,8 @@ def event_lines(command: pb.MetadataCommand, result: pb.MetadataResult, before: 
     if result.refusal or result.repeated_request:
         return []
     if command.HasField("register_node"):
-        return [_of_registration(command.register_node.registration, before)]
+        registration = command.register_node.registration
+        return [] if is_renewal(before, registration) else [_of_registration(registration, before)]
     text = _of_nodes(command) or _of_topics(command, before)
     return [EventLogLine(text)] if text else list(_of_partitions(command, result, before))
 

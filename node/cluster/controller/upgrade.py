@@ -47,6 +47,10 @@ class ClusterUpgrade:
         if running := [node_id for node_id in outdated if node_id in self._heard and node_id not in unconnected]:
             raise _too_old(running)
 
+    def is_absent(self, node_id: int) -> bool:
+        """Return whether the last step fences this node."""
+        return node_id in self._renewed
+
     def next_commands(
         self, image: MetadataImage, unconnected: Collection[int], now_ms: int
     ) -> list[pb.MetadataCommand]:
@@ -63,10 +67,17 @@ class ClusterUpgrade:
         ]
         if fences:
             return fences
+        self._renewed.clear()
         if not image.cluster_uuid and image.feature_level >= UUID_LEVEL:
             return [pb.MetadataCommand(identify_cluster=pb.IdentifyCluster(cluster_uuid=self._cluster_uuid))]
         level = OLDEST_LEVEL if image.cluster_uuid else UUID_LEVEL  # so a cluster that serves has a UUID
         return [pb.MetadataCommand(raise_feature_level=pb.RaiseFeatureLevel(feature_level=level))]
+
+
+def is_renewal(before: MetadataImage, registration: pb.Registration) -> bool:
+    """Return whether the controller has made this registration, for an absent node."""
+    known = before.nodes.get(registration.node_id)
+    return known is not None and known.supported_level < OLDEST_LEVEL and registration.start_ids[-1] == known.start_id
 
 
 def _outdated(image: MetadataImage) -> list[NodeInfo]:
