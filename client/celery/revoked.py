@@ -131,7 +131,7 @@ class RevokedNames:
     def stops(self, headers: Mapping[str, Any], since: object, exchange: str, worker: str) -> bool:
         """Return whether a worker must not run the task with these headers and this property SINCE.
 
-        Without a time, as from a sender of 0.20, only a random UUID is taken to mean the same task.
+        Without a time, as in a revocation that 0.20 has sent, only a random UUID is taken to mean the same task.
         """
         if not self._buckets:
             return False

@@ -168,7 +168,7 @@ def _prefix(paths: list[str | None]) -> str:
 
 
 def _order(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Read Redis's options for the order. A wrong one is only warned of, since version 0.20 has accepted any."""
+    """Read Redis's options for the order. A wrong one is only warned of, since programs that run may have one."""
     steps, strategy = given.get("priority_steps"), given.get("queue_order_strategy")
     if steps is None and strategy is None:
         return {}

@@ -6,7 +6,7 @@ application. The database uses a write-ahead log and synchronous=FULL, so a mark
 every PURGE_EVERY new marks some of the oldest are deleted.
 
 A record that a restore or a mirror has copied also has *former* ids, oldest first: those in the topics that it came
-through. It is marked if any of its ids is. Its row has its present id, which is all that versions up to 0.18 look for,
+through. It is marked if any of its ids is. Its row has its present id,
 and its first one, by which other copies of the record are recognized.
 
 A mark with an *owner* counts only for that owner. One without counts for all: versions up to 0.21 write no others. They

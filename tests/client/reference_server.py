@@ -427,6 +427,13 @@ class ClusterApi(Api, cluster_service_pb2_grpc.ClusterServiceServicer):
             for key, stray in keys
             if (not request.topic_ids or key[0] in request.topic_ids) and (stray or not request.strays_only)
         ]
+        if request.by_topic:
+            logs = (self._log_info(placed[key], stray) for key, stray in keys if not stray)
+            sizes = [
+                {"topic_id": one.topic_id, "partitions": [one.partition], "size_bytes": [one.size_bytes]}
+                for one in logs
+            ]
+            return cluster_pb.ListLogsResponse(node_id=self.broker.node_id, topics=sizes)
         start = int(request.page_token or 0)
         end = start + (request.page_size or 100)
         return cluster_pb.ListLogsResponse(

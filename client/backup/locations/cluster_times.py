@@ -1,6 +1,6 @@
 """Stores the cluster's time of a backup whose run had another time.
 
-It is an empty object whose name has the backup and the time, so a listing shows it, and older versions ignore it.
+It is an empty object whose name has the backup and the time, so a listing shows it.
 """
 
 import re

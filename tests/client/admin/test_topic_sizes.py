@@ -26,10 +26,9 @@ def test_replicas_count_as_for_the_quota() -> None:
     assert topic_sizes.totals([topic("behind", 2, 1, isr=(1,))], by_node) == {"behind": 200}
 
 
-async def test_pages_of_logs_are_added_up_beside_a_node_that_is_down(
+async def test_the_sizes_of_logs_are_added_up_beside_a_node_that_is_down(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(topic_sizes, "PAGE_SIZE", 2)
     monkeypatch.setattr(topic_sizes, "TIMEOUT_MS", 60_000)
     cluster.create("orders", 3)
     fill(cluster, "orders", 2, 2)

@@ -97,7 +97,7 @@ def test_of_a_stranger_that_comes_again_only_the_stays_count() -> None:
         ("x", "x", True),
         ("x", "y", False),
         ("", "upgraded:x", True),
-        ("", "x", False),
+        ("", "x", True),
         ("upgraded:x", "upgraded:y", False),
     ],
 )

@@ -316,13 +316,3 @@ async def test_rule_30_it_serves_only_with_the_time_and_takes_a_few_clocks_meanw
     stand.controller.cluster_ms = 777
     stand.pass_time(300)
     await until(lambda: stand.session.serving)
-
-
-@pytest.mark.parametrize(("middle_ms", "later_ms"), [(1_400_000, 1_800_000), (600_000, 1_000_000)])
-async def test_rule_30_it_finds_the_later_of_two_clocks_from_their_middle(stand: Stand, middle_ms, later_ms):
-    stand.controller.world = World.with_nodes(2)
-    stand.controller.show()
-    stand.controller.clocks = {"wall_time_ms": middle_ms, "clocks_disagree": True}
-    await stand.session.start()
-    await until(lambda: stand.session.serving)
-    assert stand.cluster_times == [(later_ms, 0, True, False)]

@@ -747,9 +747,8 @@ Global___ChangeVoters: _TypeAlias = ChangeVoters  # noqa: Y015
 
 @_typing.final
 class ReserveRestart(_message.Message):
-    """Replaces the reservation of `restart-check`. It is marked with feature level 16, so older versions refuse it and keep
-    running. Newer versions apply it at every level. So the nodes' metadata may differ in this, and no other command may
-    depend on it.
+    """Replaces the reservation of `restart-check`. It is marked with feature level 16, but applies at every level. Stored
+    metadata of two nodes may differ in it, so no other command may depend on it.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -3417,7 +3416,7 @@ class MetadataSnapshot(_message.Message):
 
     @_builtins.property
     def restart(self) -> Global___RestartRecord:
-        """absent: none. At every feature level; older versions drop it"""
+        """absent: none"""
 
     @_builtins.property
     def tiers(self) -> _containers.RepeatedCompositeFieldContainer[_backup_service_pb2.TierPointer]:

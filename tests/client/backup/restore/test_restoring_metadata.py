@@ -372,6 +372,15 @@ def without_eve(world):
     return world
 
 
+def upgraded_cluster():
+    world = cluster(HISTORY_LEVEL - 1)
+    world.supported_level = HISTORY_LEVEL
+    for node_id in world.image.nodes:
+        world.register(node_id)
+    world.do(raise_feature_level={"feature_level": HISTORY_LEVEL})
+    return world
+
+
 def before_0_19(world):
     """Return the entries as older nodes give them."""
     return list(commands_of(replace(world.image, cluster_uuid="")))
@@ -379,7 +388,7 @@ def before_0_19(world):
 
 @pytest.mark.parametrize("past", ["a topic", "a deleted topic", "a producer"])
 async def test_a_cluster_of_an_earlier_version_gets_rights_only_on_request_once_it_is_used(backup, source, past):
-    target = Target(cluster(HISTORY_LEVEL - 1), () if past == "a producer" else OWN_TOPIC)
+    target = Target(upgraded_cluster(), () if past == "a producer" else OWN_TOPIC)
     if past == "a deleted topic":
         target.delete_topic("fees")
     elif past == "a producer":
@@ -388,7 +397,7 @@ async def test_a_cluster_of_an_earlier_version_gets_rights_only_on_request_once_
 
 
 async def test_a_cluster_of_an_earlier_version_that_was_never_used_gets_the_users(backup, source):
-    target = Target(cluster(HISTORY_LEVEL - 1))
+    target = Target(upgraded_cluster())
     await (await backup(source, b"x"))(target)
     assert content(target.world.image) == content(source.image)
 

@@ -300,12 +300,12 @@ def test_a_draining_node_without_an_heir_is_not_kept_waiting() -> None:
 
 def test_a_second_node_of_the_same_id_is_refused_while_the_first_lives() -> None:
     rule = ruled()
-    stranger = pb.Registration(node_id=1, store_id=id16("elsewhere"))
+    stranger = pb.Registration(node_id=1, store_id=id16("elsewhere"), supported_level=SUPPORTED_LEVEL)
     with pytest.raises(PenstockError, match="node id 1 is in use by a live node") as raised:
         rule.core.check_registration(rule.world.image, stranger, rule.now_ms)
     assert raised.value.reason is Reason.NOT_SERVING
     rule.core.check_registration(rule.world.image, stranger, rule.now_ms + SESSION_MS)
-    same = pb.Registration(node_id=1, store_id=rule.world.image.nodes[1].store_id)
+    same = pb.Registration(node_id=1, store_id=rule.world.image.nodes[1].store_id, supported_level=SUPPORTED_LEVEL)
     rule.core.check_registration(rule.world.image, same, rule.now_ms)
 
 

@@ -13,9 +13,9 @@ from tests.raft.metadata.metadata_world import World, id16
 OK, NEARLY, FULL = common.STORE_STATE_OK, common.STORE_STATE_NEARLY_FULL, common.STORE_STATE_FULL
 
 
-def ruled(level: int = 3) -> ControllerRun:
+def ruled() -> ControllerRun:
     """Return three live nodes with free space, and a topic with one partition on all of them, led by node 1."""
-    world = World.with_nodes(3, level=level)
+    world = World.with_nodes(3)
     world.create("t")
     rule = ControllerRun(world)
     rule.alive = {1, 2, 3}

@@ -172,8 +172,9 @@ async def test_what_others_pass_on_has_room_of_its_own(leader: Any, monkeypatch:
     assert caught.value.reason is Reason.NOT_LEADER
 
 
-async def test_a_call_waits_for_a_leader_that_cannot_be_reached_yet() -> None:
+async def test_a_call_waits_for_a_leader_that_cannot_be_reached_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing was sent to it, so the records are certainly not there, and are sent when it can be reached."""
+    monkeypatch.setattr(publish_delivery, "MULTIPLEXED_BYTES", 0)
     server, (port,), tried = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),)), free_ports(1), asyncio.Queue()
     forward_pb2_grpc.add_ForwardServiceServicer_to_server(Leader(), server)
     async with channel_to(Endpoint("127.0.0.1", port)) as channel:
