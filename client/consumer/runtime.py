@@ -39,7 +39,7 @@ from penstock.client.network.session import ClientSession
 from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
-from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
+from penstock.protocol.lineage import id_with_lineage
 from penstock.v1.consumer_service_pb2 import FoundOffset
 
 FIRST_WAIT_MS = 5_000
@@ -421,7 +421,7 @@ class ConsumerRuntime:
     def topic_id(self, name: str) -> bytes | None:
         """Return the id of a topic if it is known now."""
         known = self.session.metadata.catalog.topics.get(name)
-        return None if known is None else id_with_lineage(known.topic_id, known.lineage or NO_LINEAGE)
+        return None if known is None else id_with_lineage(known.topic_id, known.lineage)
 
     def in_queue(self) -> QueueReader:
         """Return the queue reader. Raises InvalidRequestError without a queue."""

@@ -132,7 +132,7 @@ def test_each_pod_is_the_node_that_the_others_expect(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("values", "host"), [("", "0.0.0.0"), ("ipv6: null", "0.0.0.0"), ("ipv6: true", "[::]")])
-def test_pods_listen_on_ipv6_only_on_request_because_older_images_cannot(values, host):
+def test_pods_listen_on_ipv6_only_on_request(values, host):
     assert f'kafka = "{host}:9092"' in pod_file(rendered(values), "config")
 
 
@@ -254,7 +254,6 @@ def test_no_upgrade_changes_the_files_of_a_pod_that_exists() -> None:
     assert pod_file(resources, "hooks") == (CHART / "files" / "hooks.py").read_text()
     volumes = resources["StatefulSet", "log-penstock"]["spec"]["template"]["spec"]["volumes"]
     assert not [volume for volume in volumes if "configMap" in volume]
-    assert ("ConfigMap", "log-penstock") not in resources  # pods of a chart before 0.16 read it
 
 
 def test_the_manual_waits_until_the_check_can_do_nothing_more() -> None:
@@ -343,7 +342,6 @@ def test_one_backup_runs_at_a_time_and_is_not_taken_for_a_node():
 
 @pytest.mark.parametrize(("values", "hours"), [("", " --keep-hours 24"), (", keepHours: 0", "")])
 def test_the_backup_has_the_options_of_the_service_for_systemd(values, hours):
-    """Images before 0.20 refuse `--keep-hours`."""
     resources = rendered(TIER + f"backup: {{enabled: true{values}}}")
     (container,) = resources["StatefulSet", "log-penstock-backup"]["spec"]["template"]["spec"]["containers"]
     options = "--every 5m --keep 3{} --keep-days 14"

@@ -64,20 +64,9 @@ def test_a_node_that_cannot_ask_goes_by_the_metrics_of_all():
         assert judge_stop(REFUSED, metrics(), nodes)
 
 
-def test_a_pod_renews_the_reservation_of_its_node_if_its_image_can(monkeypatch):
-    def without_allowing(*arguments):
-        unknown = {"error": {"message": "No such option: --allow-under-min-isr"}}
-        return unknown if "--allow-under-min-isr" in arguments else {"asked": arguments}
-
-    def older(*arguments):
-        return {"error": {"message": "No such option: --renew"}} if "--renew" in arguments else {"asked": arguments}
-
+def test_a_pod_renews_the_reservation_of_its_node(monkeypatch):
     monkeypatch.setattr(hooks, "penstock", lambda *arguments: {"objections": [" ".join(arguments)]})
     assert hooks.restart_check("2") == {"objections": ["cluster restart-check 2 --renew --allow-under-min-isr"]}
-    monkeypatch.setattr(hooks, "penstock", without_allowing)
-    assert hooks.restart_check("2") == {"asked": ("cluster", "restart-check", "2", "--renew")}
-    monkeypatch.setattr(hooks, "penstock", older)
-    assert hooks.restart_check("2") == {"asked": ("cluster", "restart-check", "2")}
 
 
 def test_votes_and_replicas_keep_a_node_and_so_does_silence():

@@ -1,8 +1,8 @@
 """The calls that one backup makes to RestorePointService, and the lease with which it holds compaction back."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Set
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 from penstock.client.admin import topic_requests
@@ -10,24 +10,19 @@ from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.formats.log_end import LogEnd, LogId
 from penstock.client.consumer.compaction_progress import CompactionProgress
-from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
 from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.list_offsets import ATTEMPT_TIMEOUT_MS, refresh_leaders
 from penstock.client.network.retry import Backoff, CallRetryPolicy
-from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_LOG_END_QUERIES
-from penstock.protocol.payload import check_payload
 from penstock.protocol.reasons import Reason
 from penstock.v1 import restore_point_service_pb2 as pb
 from penstock.v1 import transaction_service_pb2 as transaction_pb
-from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
 from penstock.v1.restore_point_service_pb2_grpc import RestorePointServiceStub
 
 RENEWAL_MS = 4_000
 """The time between two renewals of the lease, which lasts 15 s."""
-SCAN_BYTES = 1024 * 1024
 _LATE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 """The errors of a leader whose metadata differs from the backup's."""
 Answer = TypeVar("Answer")
@@ -153,27 +148,6 @@ class BackupLeaders:
             returns = transaction_pb.ListTransactionsResponse
             return (await self._caller.read(lambda c: c.transactions.ListTransactions, request, returns)).transactions
         return ()
-
-    async def leaves_out_only(self, log: LogId, end: LogEnd, producer_ids: Set[int]) -> bool:
-        """Return whether an end leaves out nothing but these producers' undecided transactions. False if unknown."""
-        if end.undecided is not None:
-            return end.undecided.keys() <= producer_ids
-        topic = self.topics.get(log.topic_id)
-        leader = None if topic is None else topic.partitions[log.partition].leader
-        if topic is None or leader is None or not (address := self.session.metadata.catalog.brokers.get(leader)):
-            return False
-        cursor = StoredCursor(log.topic_id, TopicPartition(topic.name, log.partition), end.stable)
-        stream = StoredBatchStream(self.session, address, SCAN_BYTES, isolation=ISOLATION_READ_UNCOMMITTED)
-        async with aclosing(stream):
-            stream.assign(cursor)
-            while cursor.fetch_offset < end.high_watermark:
-                if not cursor.batches:
-                    await stream.wait(ATTEMPT_TIMEOUT_MS)
-                # A marker arrives as an empty batch, which is of no transaction.
-                headers = [check_payload(one.kafka_batch or one.batch) for one in stream.take(cursor, SCAN_BYTES)[0]]
-                if not headers or not all(one.transactional and one.producer_id in producer_ids for one in headers):
-                    return False
-        return True
 
     async def renew_lease(self) -> None:
         """Renew the lease until cancelled. A lease that is lost shows when its log has been read."""

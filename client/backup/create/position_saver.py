@@ -4,7 +4,7 @@ What cannot be read is saved as the former backup has it. Rules are numbered as 
 """
 
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -149,12 +149,15 @@ class PositionSaver:
 
     async def _newly_queued(self, topics: Sequence[TopicDescription]) -> list[LogId]:
         """Return the logs that a queue has begun to read since the queues were saved."""
-        with suppress(PenstockError) if self._attempt.unread else nullcontext():
-            saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
+        try:
             listed = await self._cluster.list_queues()
-            new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}
-            return logs_of(topic for topic in topics if topic.name in new)
-        return []
+        except PenstockError:
+            if self._attempt.unread:
+                return []
+            raise
+        saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
+        new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}
+        return logs_of(topic for topic in topics if topic.name in new)
 
     async def earlier_positions(
         self, found: BackupEnds, offsets: positions.GroupOffsets, queues: Sequence[QueueBackup]

@@ -178,4 +178,4 @@ class RestorePointFinder:
             if one.coordinator == coordinators[one.producer_id % len(coordinators)]
         }
         ends = await self._leaders.ends(logs, unread=self._unread)
-        return {log: end for log, end in ends.items() if await self._leaders.leaves_out_only(log, end, still_open)}
+        return {log: end for log, end in ends.items() if end.undecided.keys() <= still_open}

@@ -148,7 +148,7 @@ async def test_a_waiting_send_hears_of_the_end_of_its_producer(cluster):
 
 
 async def test_a_node_that_falls_silent_leaves_the_whole_buffer_to_bridge_that(cluster):
-    async with slowed_down(cluster, pb.ProduceResponse()) as (producer, clock):  # as nodes before 0.10 say it
+    async with slowed_down(cluster, pb.ProduceResponse()) as (producer, clock):
         clock.skip(MEMORY_MS + 1)
         await producer.wait_for_room()
         assert not producer.must_wait()

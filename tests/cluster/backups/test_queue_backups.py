@@ -14,7 +14,6 @@ from penstock.client import TopicPartition, blocking
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.create.log_saver import ATTEMPTS, LogSaver
-from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import encode_manifest, path_of
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.plans.queue_plan import PAGE_JOBS
@@ -371,20 +370,6 @@ def test_a_damaged_state_is_found_before_any_change(shell, admin, jobs, saved, s
     assert restored.json["lost_queues"] == [jobs.queue]
     jobs.until(waiting=4)
     assert len(jobs.take_all(4)) == 4
-
-
-def test_a_cluster_whose_version_has_no_queues(bootstrap, shell, admin, jobs, saved):
-    async def tap(method, _, call):
-        return await call(method.replace("QueueService", "UnknownService"))
-
-    assert with_tap(bootstrap, saved / "older", tap, restores=False).queues == ()
-    assert shell("backup", "create", saved / "some", "--topics", jobs.dead)["queues"] == 0
-    assert document_of(saved / "older")["format"] == document_of(saved / "some")["format"] == 4
-    wipe(admin)
-    with pytest.raises(BackupError, match=r"has no queues.*--no-queues"):
-        with_tap(bootstrap, saved, tap, restores=True)
-    with_tap(bootstrap, saved / "older", tap, restores=True)
-    assert len(admin.list_topics()) == 2
 
 
 async def test_more_producer_ids_are_restored_than_the_controller_allocates_at_once(bootstrap):

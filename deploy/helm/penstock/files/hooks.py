@@ -155,17 +155,12 @@ def pod_addresses() -> set[str] | None:
 
 
 def restart_check(node_id: str) -> dict[str, Any]:
-    """Ask whether this node may stop, with the options that the image has.
+    """Ask whether this node may stop.
 
     It renews a reservation of the node, because the pod stops whoever made that. The pod also stops whatever a topic
     demands, so it takes a reservation although a topic needs all its replicas.
     """
-    options = ["--renew", "--allow-under-min-isr"]
-    while True:
-        answer = penstock("cluster", "restart-check", node_id, *options)
-        if not any(option in answer.get("error", {}).get("message", "") for option in options):
-            return answer
-        options.pop()
+    return penstock("cluster", "restart-check", node_id, "--renew", "--allow-under-min-isr")
 
 
 def stop() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from penstock.node.cluster.links.table import SLOW_FOLLOWER_WEIGHT, SLOW_WEIGHT, UNFIT_WEIGHT, LinkTable
 from penstock.node.cluster.vitals.judgement import NodeJudge, OldestWork, StreamLoad, Symptoms
-from tests.node.cluster.test_links import SESSION_MS, TICK_MS, Nodes
+from tests.node.cluster.test_links import TICK_MS, Nodes
 
 pytestmark = pytest.mark.long
 
@@ -249,19 +249,3 @@ def test_a_short_session_does_not_shorten_the_window():
         table.tick((), judge.tick(Symptoms(OldestWork(now_ms % 1_800, ""), {}), now_ms), now_ms)
         first_ms = first_ms or (table.work.p70_ms and now_ms)
     assert 9_000 <= first_ms < 11_000
-
-
-def test_rule_117_nobody_is_blamed_for_a_stream_to_a_node_of_an_older_version():
-    table = LinkTable(1, SESSION_MS, 0)
-    judge = NodeJudge(table, 0)
-    for now_ms in range(0, 60_000, TICK_MS):
-        reports = [LinkTable(node, SESSION_MS, now_ms).reports_for(1, now_ms)[0] for node in (2, 3)]
-        for report in reports:
-            report.ClearField("work")
-            report.running_ms = now_ms
-        table.on_reports(reports, now_ms)
-        loads = dict.fromkeys((2, 3), StreamLoad(now_ms % 3_000, 0))
-        verdict = judge.tick(Symptoms(OldestWork(0, ""), loads), now_ms)
-        table.tick({2, 3}, verdict, now_ms)
-        assert not verdict.why
-    assert [stream.p70_ms for stream in table.work.streams] == [3_000, 3_000]
