@@ -13,6 +13,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION
+from penstock.raft.cluster_uuid import UPGRADED
 from penstock.raft.metadata.command import OLDEST_LEVEL, UUID_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo
 from penstock.raft.metadata.records import listener_record
@@ -23,7 +24,7 @@ class ClusterUpgrade:
 
     def __init__(self, cluster_uuid: str, wait_until_ms: int) -> None:
         """`cluster_uuid` is for a cluster that has none. Until `wait_until_ms`, no node counts as absent."""
-        self._cluster_uuid = cluster_uuid
+        self._cluster_uuid = UPGRADED + cluster_uuid.removeprefix(UPGRADED)
         self._wait_until_ms = wait_until_ms
         self._heard: set[int] = set()
         """The nodes from which a process of an unsupported version has called."""

@@ -48,8 +48,8 @@ SCENES = {
         "profiles", Action(0.7, "freeze_in_read", value=0.9), seconds=5.0, read_delay_s=0.1
     ),
     "long reading": _scene("profiles", read_delay_s=2.0, seconds=9.0),
-    "no pause": _scene("copies, long transactions", refuses_pauses=True),
-    "no pause with a queue": _scene("queue, long transactions", refuses_pauses=True, seconds=5.0),
+    "no pause": _scene("totals", refuses_pauses=True, marker_delay_s=1.5),
+    "no pause with a queue": _scene("queue, long transactions", refuses_pauses=True, marker_delay_s=1.5, seconds=5.0),
     "planned switch": _scene("totals, schemas", recovery=PLANNED, heals_first=True, seconds=1.5),
     "forced switch": _scene("totals, queue", recovery=FORCED, seconds=2.0),
     "dead letters": _scene("workers", call_delay_s=0.15),
