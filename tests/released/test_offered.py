@@ -37,7 +37,9 @@ def test_every_command_and_flag_is_there(release: str) -> None:
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_every_message_field_and_call_is_there(release: str) -> None:
-    assert not messages.missing_messages(read_messages(release))
+    withdrawn = ("CoordinatorFaults", "NodeMeasure.is_older")  # internal, and only for nodes before 0.21
+    missing = messages.missing_messages(read_messages(release))
+    assert not [fact for fact in missing if not any(name in fact for name in withdrawn)]
 
 
 @pytest.mark.parametrize("release", RELEASES)
