@@ -479,8 +479,7 @@ class RaftTransport:
         """Raise HandshakeError if the peer may belong to another cluster of the same name, as far as this node knows.
 
         If the cluster was founded without a UUID and only one of the two nodes knows it yet, they must know a journal
-        id in common, unless the other node has an empty disk. A version before 0.8 greets like a node with an empty
-        disk, but only on a stream that was opened before the cluster got its UUID.
+        id in common, unless the other node has an empty disk.
         """
         hello, own_uuid, cluster_id = greeting.hello, self.cluster_uuid(), self.identity.cluster_id
         if not may_be_same(hello.cluster_uuid, own_uuid):

@@ -28,7 +28,6 @@ from penstock.client.backup.formats.backup_format import (
 from penstock.client.backup.formats.log_end import LogId
 from penstock.client.backup.plans.queue_plan import saved_state, state_at_start
 from penstock.client.errors import UnknownGroupError, UnknownQueueError
-from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.errors import PenstockError
 from penstock.v1.queue_service_pb2 import QueueStatePage
@@ -92,8 +91,6 @@ class PositionSaver:
             # A queue that was listed with an error may read these topics too.
             wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
             await for_each(wanted, read, QUEUES_AT_ONCE)
-        except UnknownCallError:  # the cluster's version has no queues
-            return ()
         except PenstockError as error:
             self._attempt.miss("the state of queues", error)
             if (former := self._destination.former) is not None:
@@ -149,12 +146,15 @@ class PositionSaver:
 
     async def _newly_queued(self, topics: Sequence[TopicDescription]) -> list[LogId]:
         """Return the logs that a queue has begun to read since the queues were saved."""
-        with suppress(PenstockError if self._attempt.unread else UnknownCallError):
-            saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
+        try:
             listed = await self._cluster.list_queues()
-            new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}
-            return logs_of(topic for topic in topics if topic.name in new)
-        return []
+        except PenstockError:
+            if self._attempt.unread:
+                return []
+            raise
+        saved = {(queue.name, name) for queue in self._attempt.queues for name in queue.topics}
+        new = {name for queue in listed for name in queue.topics if (queue.name, name) not in saved}
+        return logs_of(topic for topic in topics if topic.name in new)
 
     async def earlier_positions(
         self, found: BackupEnds, offsets: positions.GroupOffsets, queues: Sequence[QueueBackup]

@@ -1,6 +1,5 @@
 """Plans the controller's commands by which nodes register, become Raft voters, or leave. It does no IO."""
 
-from collections import deque
 from collections.abc import Collection
 from dataclasses import replace
 
@@ -8,35 +7,14 @@ from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import LISTENERS_LEVEL, MACHINE_LEVEL, SUPPORTED_LEVEL, all_support, encode
+from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.state import apply
 
 # ---- Creates the command for a node's registration, unless the request is late (rule 27 of replication-rules.md).
 #
 # A request names the node's previous registration. So a delayed request of a former process, or a duplicate, cannot
-# undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
-# Their requests count as late if the sender's start id (a random id of each process) is known to be a former one.
-
-REMEMBERED_STARTS = 100
-"""The number of former start ids that are remembered for each node."""
-
-
-class FormerIncarnationIds:
-    """The start ids of processes that have ended, because a later process of the same node has named them."""
-
-    def __init__(self) -> None:
-        self._ids: dict[int, deque[bytes]] = {}
-
-    def note(self, registration: pb.Registration) -> None:
-        """Remember a request's former start ids. The last id is that of its own process, and the others are earlier."""
-        known = self._ids.setdefault(registration.node_id, deque(maxlen=REMEMBERED_STARTS))
-        former = [start_id for start_id in registration.start_ids if start_id != registration.start_ids[-1]]
-        known.extend(start_id for start_id in former if start_id not in known)
-
-    def are_of(self, registration: pb.Registration) -> bool:
-        """Return whether the request comes from a process that has ended."""
-        return bool(registration.start_ids) and registration.start_ids[-1] in self._ids.get(registration.node_id, ())
+# undo what has happened since: it names an earlier registration than the present one.
 
 
 class StaleRegistrationError(Exception):
@@ -48,7 +26,7 @@ class StaleRegistrationError(Exception):
 
 
 def registration_command(
-    image: MetadataImage, request: controller.RegisterRequest, voters: Collection[int], former: FormerIncarnationIds
+    image: MetadataImage, request: controller.RegisterRequest, voters: Collection[int]
 ) -> pb.MetadataCommand:
     """Return the command, valid for the node's present registration. Raises StaleRegistrationError.
 
@@ -58,7 +36,7 @@ def registration_command(
     registration = request.registration
     known = image.nodes.get(registration.node_id)
     present = 0 if known is None else known.node_epoch
-    if not follows(request, present) or former.are_of(registration):
+    if not follows(request, present):
         raise StaleRegistrationError(present)
     command = pb.RegisterNode(
         registration=registration, previous_node_epoch=present, voter=registration.node_id in voters
@@ -66,16 +44,9 @@ def registration_command(
     return pb.MetadataCommand(register_node=command)
 
 
-def level_for(image: MetadataImage, registration: pb.Registration) -> int:
-    """Return the highest feature level that is needed to store a registration and that all nodes support, or 0."""
-    needs = {MACHINE_LEVEL: registration.machine, LISTENERS_LEVEL: registration.listeners}
-    levels = [level for level, value in needs.items() if value and all_support(image, level)]
-    return max(levels, default=0) if registration.cluster_id == image.cluster_id else 0
-
-
 def follows(request: controller.RegisterRequest, present: int) -> bool:
-    """Return whether the request names the node's current registration. Older versions name none."""
-    return not request.HasField("previous_node_epoch") or request.previous_node_epoch == present
+    """Return whether the request names the node's current registration."""
+    return request.previous_node_epoch == present
 
 
 # ---- Plans how nodes leave the cluster and its voters, or become voters, on request of operators.

@@ -4,6 +4,7 @@ import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
+from unittest import mock
 
 import pytest
 
@@ -18,8 +19,6 @@ from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
-from penstock.client.network.failures import UnknownCallError
-from penstock.protocol.reasons import Reason
 from tests.cluster.backups.test_tiered_topics import TIERED, read, tiered_cluster
 from tests.commands import exit_code
 from tests.waiting import until
@@ -167,26 +166,32 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
     assert await site.restored(manifest) == (["new" if lost_leases else "old"], None)
 
 
-async def unknown(*_):
-    raise UnknownCallError(Reason.UNSUPPORTED, "a node before 0.19 has no such call")
+async def refuse(*_):
+    raise restore_point.NoRestorePointError("no pause")
 
 
-@pytest.mark.parametrize("missing", [(BackupLeaders, "call"), (RestorePointFinder, "_pause")], ids=["older", "mixed"])
-async def test_rule_111_a_transaction_that_hides_nothing_moves_no_position(site, monkeypatch, missing):
-    monkeypatch.setattr(*missing, unknown)
+@pytest.fixture
+def no_pause(monkeypatch):
+    monkeypatch.setattr(restore_point, "WAITS_MS", (0,))
+    monkeypatch.setattr(RestorePointFinder, "_attempt", refuse)
+
+
+@pytest.mark.usefixtures("no_pause")
+async def test_rule_111_a_transaction_that_hides_nothing_moves_no_position(site):
     await site.process("a")
     async with site.transaction("open"):
         manifest = await site.back_up()
-    assert (manifest.inexact, await site.restored(manifest)) == ((restore_point.OLDER_NODES,), (["a"], 1))
+    assert (manifest.inexact, await site.restored(manifest)) == (("no pause",), (["a"], 1))
 
 
+@pytest.mark.usefixtures("no_pause")
 async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_up(site, tmp_path, monkeypatch):
     async def have_no_time(finder):
         finder._leaders.timeout_ms = 0
 
-    monkeypatch.setattr(BackupLeaders, "call", unknown)
     await site.process("a")
-    assert (await site.back_up()).inexact == (restore_point.OLDER_NODES,)
+    assert (await site.back_up()).inexact == ("no pause",)
+    monkeypatch.setattr(BackupLeaders, "open_transactions", mock.AsyncMock(return_value=()))  # no coordinator answers
     site.before(RestorePointFinder, "_without_pause", have_no_time, times=2)
     async with site.transaction("open"):
         await site.process("b")
@@ -194,9 +199,9 @@ async def test_rule_111_positions_stay_behind_outputs_that_a_transaction_holds_u
         first = await site.back_up()
     assert "groups and queues are saved at the start of their topics" in first.inexact[1]
     assert site.job.progress.is_overtaken
-    assert await site.restored(first) == (["a"], 0)
+    assert await site.restored(first) == (["a", "b"], 0)
     site.location = tmp_path
-    assert await site.restored(later) == (["a"], 1)
+    assert await site.restored(later) == (["a", "b"], 1)
 
 
 async def test_a_log_that_is_trimmed_beyond_its_end_begins_where_its_group_is(site):
@@ -318,7 +323,6 @@ async def test_a_backup_without_a_restore_point_exits_with_10_and_keeps_the_one_
     async with site.transaction("open"):
         code, exact = await create(site, capsys, "--keep", 1)
     assert (code, exact["restore_point"]) == (0, True)
-    monkeypatch.setattr(BackupLeaders, "call", unknown)
     code, inexact = await create(site, capsys, "--keep", 1)
     assert (code, inexact["restore_point"]) == (10, False)
     assert await BackupRepository(str(site.location)).names() == [exact["backup"], inexact["backup"]]

@@ -156,17 +156,12 @@ def pod_addresses() -> set[str] | None:
 
 
 def restart_check(node_id: str) -> dict[str, Any]:
-    """Ask whether this node may stop, with the options that the image has.
+    """Ask whether this node may stop.
 
     It renews a reservation of the node, because the pod stops whoever made that. The pod also stops whatever a topic
     demands, so it takes a reservation although a topic needs all its replicas.
     """
-    options = ["--renew", "--allow-under-min-isr"]
-    while True:
-        answer = penstock("cluster", "restart-check", node_id, *options)
-        if not any(option in answer.get("error", {}).get("message", "") for option in options):
-            return answer
-        options.pop()
+    return penstock("cluster", "restart-check", node_id, "--renew", "--allow-under-min-isr")
 
 
 def stop() -> None:
@@ -243,8 +238,6 @@ def lost_rights() -> list[str]:
     answer = penstock("cluster", "restart-check", "1", "--dry-run")
     if "error" in answer:
         said = answer["error"].get("message", "nothing")
-        if "--dry-run" in said:  # an image that is too old to take rights away
-            return []
         advice = "With access control, set restart.tokenSecret"
         return [f"the cluster could not be asked whether somebody loses rights: {said}. {advice}"]
     return list(answer.get("after_upgrade", ()))

@@ -156,7 +156,7 @@ class CommitValue(_message.Message):
     run_last_ms: _builtins.int
     @_builtins.property
     def former(self) -> _containers.RepeatedCompositeFieldContainer[Global___FormerCommit]:
-        """the latest first; versions before 0.20 ignore it"""
+        """the latest first"""
 
     def __init__(
         self,

@@ -17,6 +17,7 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network import in_flight_limit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
+from penstock.node.services.records import publish_delivery
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD, MULTIPLEXED_BYTES
 from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler, LeaderForwardService
@@ -25,7 +26,6 @@ from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.protocol.address import Address
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
@@ -69,11 +69,12 @@ class Leader(forward_pb2_grpc.ForwardServiceServicer):
         return response.publish.records[0].SerializeToString()
 
 
-@pytest.fixture(params=[MULTIPLEXED_LEVEL - 1, MULTIPLEXED_LEVEL], ids=["unary", "multiplexed"])
-async def leader(request: pytest.FixtureRequest) -> Any:
+@pytest.fixture(params=[0, MULTIPLEXED_BYTES], ids=["unary", "multiplexed"])
+async def leader(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr(publish_delivery, "MULTIPLEXED_BYTES", request.param)
     server, leader = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),)), Leader()
     add_MultiplexServiceServicer_to_server(MultiplexService({FORWARD_METHOD: leader.answer_multiplexed}), server)
-    node = NodeInfo(LEADER, 1, b"store", b"start", Address("h", 1), Address("p", 1), supported_level=request.param)
+    node = NodeInfo(LEADER, 1, b"store", b"start", Address("h", 1), Address("p", 1))
     image = replace(IMAGE, nodes={LEADER: node})
     forward_pb2_grpc.add_ForwardServiceServicer_to_server(leader, server)
     port = server.add_insecure_port("127.0.0.1:0")
@@ -108,16 +109,10 @@ async def test_a_leader_that_has_not_heard_of_a_new_topic_is_asked_again(leader:
 
 
 @pytest.mark.parametrize("size", [100, MULTIPLEXED_BYTES])
-async def test_only_small_batches_travel_on_the_stream_and_only_to_a_leader_that_takes_them(leader, size) -> None:
+async def test_only_small_batches_travel_on_the_stream(leader, size) -> None:
     leader.refusals = []
     await leader.publisher.publish(pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=bytes(size))]), 60.0)
-    takes_them = leader.view.image.nodes[LEADER].supported_level == MULTIPLEXED_LEVEL
-    assert (leader.asked, leader.multiplexed) == (1, int(takes_them and size == 100))
-
-
-async def test_a_leader_that_went_back_to_an_older_version_is_asked_again_until_it_has_registered(leader: Any) -> None:
-    leader.refusals = [PenstockError(Reason.UNSUPPORTED, f"this node does not offer {FORWARD_METHOD}")]
-    assert [record.offset for record in (await publish(leader)).records] == [7]
+    assert (leader.asked, leader.multiplexed) == (1, int(size < publish_delivery.MULTIPLEXED_BYTES))
 
 
 async def test_a_topic_that_is_deleted_meanwhile_is_unknown(leader: Any) -> None:
@@ -182,8 +177,9 @@ async def test_what_others_pass_on_has_a_limit_of_its_own(leader: Any, monkeypat
     assert caught.value.reason is Reason.NOT_LEADER
 
 
-async def test_a_call_waits_for_a_leader_that_cannot_be_reached_yet() -> None:
+async def test_a_call_waits_for_a_leader_that_cannot_be_reached_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing was sent to it, so the records are certainly not there, and are sent when it can be reached."""
+    monkeypatch.setattr(publish_delivery, "MULTIPLEXED_BYTES", 0)
     server, (port,), tried = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),)), free_ports(1), asyncio.Queue()
     forward_pb2_grpc.add_ForwardServiceServicer_to_server(Leader(), server)
     async with channel_to(Endpoint("127.0.0.1", port)) as channel:
