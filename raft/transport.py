@@ -36,6 +36,7 @@ import grpc.aio
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.protocol.address import canonical, grpc_target
+from penstock.protocol.backoff import doubled, jittered
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.protocol.keepalive import FIXED_WINDOW
 from penstock.protocol.stream_status import StreamEndStatus
@@ -238,14 +239,14 @@ class OutboundPeerStream:
         await asyncio.wait([self._task])
 
     async def _keep(self) -> None:
-        backoff_s = BACKOFF_S[0]
+        full_pauses = 0  # those that no hint has cut short
         while True:
             self._hint.clear()
             addresses = self._transport.addresses(self.peer, self.address)
             address = addresses[self._misses % len(addresses)]
             try:
                 await self._session(address)
-                backoff_s, problem = BACKOFF_S[0], "the stream ended"
+                full_pauses, problem = 0, "the stream ended"
             except asyncio.CancelledError:
                 if self._closing:
                     raise
@@ -260,10 +261,10 @@ class OutboundPeerStream:
             if self._misses >= MISSES:
                 await self._transport.answer(self.peer)
             try:
-                async with asyncio.timeout(backoff_s * self._transport.rng.uniform(0.5, 1.0)):
+                async with asyncio.timeout(jittered(doubled(*BACKOFF_S, full_pauses), self._transport.rng.random())):
                     await self._hint.wait()
             except TimeoutError:
-                backoff_s = min(2 * backoff_s, BACKOFF_S[1])
+                full_pauses += 1
 
     async def _session(self, address: str) -> None:
         self._misses += 1

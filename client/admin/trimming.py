@@ -19,10 +19,10 @@ from penstock.client.errors import (
     is_unknown,
 )
 from penstock.client.network.list_offsets import PartitionWithLeaderEpoch, by_leader_node, find_places, refresh_leaders
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.places import FoundPlace, Place, named
 from penstock.client.records import Timestamp, TopicPartition
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2 as pb

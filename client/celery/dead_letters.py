@@ -29,6 +29,7 @@ from penstock.client import (
 from penstock.client.celery.cluster import Cluster
 from penstock.client.celery.log import LOG, warn_once
 from penstock.client.consumer.processing.policies import PREFIX
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.reasons import Reason
 
 GROUP = "{prefix}.dead-letters:results"
@@ -40,7 +41,7 @@ START_S = 3.0
 """How long a worker waits for a queue's first offset before it starts tasks, which may kill it."""
 FRESH_S = 5.0
 """Nobody has retried a letter as young as this. Asking would make the coordinator read all of the queue's letters."""
-RETRY_S = (1.0, 15.0)
+FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 1_000, 15_000
 """The first and the longest pause after an error."""
 REFUSED_S = 60.0
 """The pause when a quota or the rights allow no group."""
@@ -103,7 +104,7 @@ class LetterReader(RebalanceListener):
         """Where the group begins in a topic that is new to it. Earlier letters may be from before an upgrade."""
         self._deaths: dict[tuple[TopicPartition, int], int] = {}
         """For the committed offsets of the assigned partitions: how many workers have died with that letter."""
-        self._pause_s = RETRY_S[0]
+        self._backoff = Backoff(initial_ms=FIRST_PAUSE_MS, max_ms=LONGEST_PAUSE_MS)
         self._is_placed = threading.Event()
         self._closed = threading.Event()
 
@@ -150,8 +151,7 @@ class LetterReader(RebalanceListener):
             self._since_ms = _now_ms() + int(REFUSED_S * 1000)
             return REFUSED_S
         LOG.warning("cannot report dead letters as failures, and tries again: %s: %s", type(error).__name__, error)
-        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, RETRY_S[1])
-        return pause_s
+        return self._backoff.next_s()
 
     def _read(self) -> None:
         self._topics, self._deaths = self._dead_topics(), {}
@@ -192,7 +192,7 @@ class LetterReader(RebalanceListener):
                 self._report_one(letter)
         if records:
             self._consumer.commit()
-            self._pause_s = RETRY_S[0]
+            self._backoff.reset()
 
     def _report_one(self, letter: Letter) -> None:
         """Count a death beforehand, in the commit's metadata, since decoding the letter may kill this process."""

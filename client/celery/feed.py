@@ -25,6 +25,7 @@ from penstock.client.celery.readers import Readers
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.options import QueueConfig
 from penstock.client.consumer.queue.reader import QueueReader
+from penstock.protocol.backoff import doubled
 
 AUTO_EXTEND_MS = 7 * 86_400_000
 """The longest time for which the client extends a lease by itself. `renew` goes on from half of it."""
@@ -92,7 +93,7 @@ class Feed:
         self._reader: QueueReader | None = None
         self._opening = threading.RLock()
         self._watch_s = self._renew_s = self._attend_s = 0.0
-        self._watch_after_s = WATCH_S
+        self._watches = 0
 
     def open(self) -> QueueReader:
         """Return the reader. The first call creates what is missing of the queue."""
@@ -162,8 +163,8 @@ class Feed:
     def watch(self) -> None:
         """Warn if the queue holds up tasks that are due."""
         if time.monotonic() >= self._watch_s:
-            self._watch_s = time.monotonic() + self._watch_after_s
-            self._watch_after_s = min(2 * self._watch_after_s, REPEAT_S)
+            self._watch_s = time.monotonic() + doubled(WATCH_S, REPEAT_S, self._watches)
+            self._watches += 1
             if trouble := _trouble(self._cluster.describe(self.queue)):
                 LOG.warning("%s", trouble)
                 self._watch_s = time.monotonic() + REPEAT_S

@@ -26,9 +26,9 @@ from penstock.client.consumer.fetched import credit_of
 from penstock.client.errors import UnavailableError, error_of
 from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.failures import error_of_call, fault_of_stream, hides_status
-from penstock.client.network.retry import Backoff
 from penstock.client.records import TopicPartition
 from penstock.client.tasks import spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.stream_status import StreamEndStatus

@@ -33,11 +33,11 @@ from penstock.client.errors import (
 )
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.list_offsets import ISOLATIONS, list_offsets
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Record, Timestamp, TopicPartition
 from penstock.client.schemas.serdes import RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb

@@ -34,11 +34,11 @@ from penstock.client.consumer.unread import partition_names
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_ends, find_places, readable_end
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
 from penstock.v1.consumer_service_pb2 import FoundOffset
 

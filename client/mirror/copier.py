@@ -30,6 +30,7 @@ from penstock.client.mirror.topics import TargetTopic, tombstone_retention_ms
 from penstock.client.mirror.waiting import BackgroundTasks, wait_for_event
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.backoff import doubled
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import mirror_service_pb2 as pb
@@ -411,7 +412,7 @@ class RecordCopier:
 
 
 def _backoff_ms(failures: int, longest_ms: int) -> int:
-    return min(longest_ms, RETRY_MS << min(max(0, failures - 1), 10))
+    return doubled(RETRY_MS, longest_ms, max(0, failures - 1))
 
 
 def _update(partition: HeldPartition, state: pb.MirrorPartitionState | None) -> pb.MirrorStateUpdate:

@@ -12,10 +12,10 @@ from penstock.client.errors import (
     is_retriable,
     with_name,
 )
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.places import FoundPlace
 from penstock.client.records import BeforeEnd, PartitionOffset, Timestamp, TopicPartition
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2

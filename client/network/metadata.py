@@ -18,8 +18,9 @@ from penstock.client.errors import AccessDeniedError, UnavailableError, UnknownT
 from penstock.client.network.advertised import SHARED_ADDRESS
 from penstock.client.network.catalog import CachedTopicMetadata, MetadataCatalog
 from penstock.client.network.connection import BrokerConnection, BrokerConnectionPool
-from penstock.client.network.retry import Backoff, CallRetryPolicy, RetryingCaller
+from penstock.client.network.retry import CallRetryPolicy, RetryingCaller
 from penstock.client.tasks import TaskRestarter, end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import access_service_pb2

@@ -32,37 +32,16 @@ from penstock.client.network.connection import BrokerConnection, BrokerConnectio
 from penstock.client.network.connection_errors import is_explained, refused
 from penstock.client.network.failures import UnknownCallError, error_of_call
 from penstock.protocol.addressee import OTHER_NODE, WENT_BACK, WRONG_ADDRESSEE
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 T = TypeVar("T")
 
-INITIAL_BACKOFF_MS = 25
-MAX_BACKOFF_MS = 1_000
 MAX_ERRORS_SHOWN = 5
 """An error names the problems of at most this many brokers."""
 REFUSED_TIMEOUT_MS = 1_000
 """How long a call tries again while all brokers refuse connections and none was ever reached."""
-
-
-class Backoff:
-    """Waits that double, with jitter: each is 50 to 100 % of its bound, so that clients do not retry all at once."""
-
-    def __init__(self, rng: random.Random, initial_ms: int = INITIAL_BACKOFF_MS, max_ms: int = MAX_BACKOFF_MS) -> None:
-        self._rng = rng
-        self._initial_ms = initial_ms
-        self._max_ms = max_ms
-        self._failures = 0
-
-    def next_ms(self) -> float:
-        """Return how long to wait before the next attempt."""
-        bound: float = min(self._max_ms, self._initial_ms << min(self._failures, 30))
-        self._failures += 1
-        return bound * (0.5 + self._rng.random() / 2)
-
-    def reset(self) -> None:
-        """Start again with the shortest wait, after a success."""
-        self._failures = 0
 
 
 @dataclass(frozen=True, slots=True)

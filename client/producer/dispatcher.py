@@ -28,7 +28,7 @@ from penstock.client.errors import (
     with_name,
 )
 from penstock.client.network.catalog import CachedTopicMetadata, LeaderAndEpoch
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
 from penstock.client.producer.catch_up import CatchUp
@@ -43,6 +43,7 @@ from penstock.client.producer.send_window import SendWindow
 from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWindow
 from penstock.client.producer.waiting_sends import WaitingSends
 from penstock.client.tasks import end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import producer_service_pb2 as pb

@@ -18,7 +18,6 @@ from penstock.client.clock import Clock
 from penstock.client.errors import OutcomeUnknownError, is_unknown
 from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.failures import error_of_call
-from penstock.client.network.retry import Backoff
 from penstock.client.producer.accumulator import (
     EncodedBatch,
     PartitionBatchQueue,
@@ -28,6 +27,7 @@ from penstock.client.producer.accumulator import (
 )
 from penstock.client.producer.sequencing import InFlightBatch, InFlightBatchWindow
 from penstock.client.tasks import spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.batch import ProducerStamp, serialized_head
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

@@ -21,7 +21,7 @@ from penstock.client.checks import invalid, not_open
 from penstock.client.errors import ClientClosedError, UnknownPartitionError, UnknownTopicError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
 from penstock.client.producer.dispatcher import BatchDispatcher
@@ -37,6 +37,7 @@ from penstock.client.records import Delivery, K, NewRecord, V
 from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import RecordSerializer, serializer_of
 from penstock.client.tracing import RecordTracer
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
 from penstock.v1 import producer_service_pb2 as pb

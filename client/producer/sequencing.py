@@ -61,7 +61,7 @@ class SendableBatch(Protocol):
 
 
 class RetryDelays(Protocol):
-    """The waits between attempts. See retry.Backoff."""
+    """The waits between attempts. See penstock.protocol.backoff."""
 
     def next_ms(self) -> float:
         """Return the next wait."""

@@ -25,7 +25,7 @@ from penstock.client.errors import (
     with_name,
 )
 from penstock.client.network.connection import BrokerConnection
-from penstock.client.network.retry import Backoff, CallRetryPolicy, RetryingCaller
+from penstock.client.network.retry import CallRetryPolicy, RetryingCaller
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.options import ProducerConfig
 from penstock.client.producer.transaction_offsets import ConsumerRewindTracker, TransactionOffsets
@@ -38,6 +38,7 @@ from penstock.client.producer.transaction_outcomes import (
     next_identity,
 )
 from penstock.client.tasks import end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import transaction_service_pb2 as pb

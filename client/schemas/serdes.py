@@ -9,7 +9,6 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 from penstock.client.checks import one_of
 from penstock.client.errors import BufferFullError, IncompatibleSchemaError, UndecodableRecordError, UnknownSchemaError
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import NewRecord, Record
 from penstock.client.schemas.codec import (
@@ -26,6 +25,7 @@ from penstock.client.schemas.codec import (
 from penstock.client.schemas.registry import SchemaRegistryClient
 from penstock.client.schemas.schema import Schema, TopicSchemas
 from penstock.client.tasks import end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason

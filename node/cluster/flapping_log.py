@@ -11,6 +11,7 @@ import enum
 import logging
 
 from penstock.node.cluster.relapses import Relapses
+from penstock.protocol.backoff import doubled
 
 RELAPSES = 3
 """A node flaps from this many relapses on."""
@@ -42,7 +43,8 @@ class FlappingLog:
         """Not None exactly while the node flaps."""
         self._left_out = 0  # the number of lines since the last summary
         self._latest, self._latest_ms = "", 0
-        self._since_ms, self._interval_ms = 0, FIRST_SUMMARY_MS  # of the next summary
+        self._since_ms = 0  # of the next summary
+        self._summaries = 0
 
     def note(self, event: NodeEvent) -> None:
         """Note an event. Call this before `write`, if the event has a line."""
@@ -56,7 +58,7 @@ class FlappingLog:
         self._relapses.on_failed(now_ms)
         if self._timer is None and self._relapses.count >= RELAPSES:
             self._log.warning("node %d keeps failing soon after it returns: further lines are summed up", self._node_id)
-            self._since_ms, self._latest_ms, self._interval_ms = now_ms, now_ms, FIRST_SUMMARY_MS
+            self._since_ms, self._latest_ms, self._summaries = now_ms, now_ms, 0
             self._look()
 
     def write(self, level: int, text: str) -> None:
@@ -78,11 +80,14 @@ class FlappingLog:
         if now_ms >= self._latest_ms + CALM_MS:
             self.flush()
             return
-        if now_ms >= self._since_ms + self._interval_ms:
+        if now_ms >= self._summary_due_ms():
             self._sum_up(now_ms)
-            self._interval_ms = min(2 * self._interval_ms, LONGEST_SUMMARY_MS)
-        due_ms = min(self._latest_ms + CALM_MS, self._since_ms + self._interval_ms)
+            self._summaries += 1
+        due_ms = min(self._latest_ms + CALM_MS, self._summary_due_ms())
         self._timer = asyncio.get_running_loop().call_later((due_ms - now_ms) / 1000, self._look)
+
+    def _summary_due_ms(self) -> int:
+        return self._since_ms + doubled(FIRST_SUMMARY_MS, LONGEST_SUMMARY_MS, self._summaries)
 
     def _sum_up(self, now_ms: int) -> None:
         if self._left_out:

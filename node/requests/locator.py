@@ -13,6 +13,7 @@ from penstock.node.process.counters import OTHER_RACK, SAME_RACK, UNKNOWN_RACK, 
 from penstock.node.requests.schema_barrier import (
     UnknownSchemaBarrier,
 )
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
@@ -23,7 +24,7 @@ from penstock.storage import PartitionKey
 
 TOPIC_ID_BYTES = 16
 OFFSETS_ADVICE = ". For commits and lag, use OffsetFetch, `penstock group lag` or the metric penstock_group_lag_records"
-LEADS_POLL_S = 0.005, 0.1
+FIRST_POLL_MS, LONGEST_POLL_MS = 5, 100
 """The first and the longest polling pause: a new log takes a sync or two, and thousands of them take seconds."""
 USABLE_S = 5.0
 """The longest wait for new partitions to become usable. After that, clients retry by themselves."""
@@ -112,10 +113,10 @@ class PartitionLocator:
 
     async def leads(self, topic_id: bytes) -> None:
         """Return when this node leads all partitions of a topic that the metadata makes it lead."""
-        pause_s, longest_s = LEADS_POLL_S  # the replicas have no event for this, and it is rare
+        # The replicas have no event for this, and it is rare.
+        backoff = Backoff(initial_ms=FIRST_POLL_MS, max_ms=LONGEST_POLL_MS)
         while any(self._is_becoming_leader(topic_id, info) for info in self._partitions_of(topic_id)):
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, longest_s)
+            await asyncio.sleep(backoff.next_s())
 
     def _partitions_of(self, topic_id: bytes) -> Sequence[PartitionInfo]:
         topic = self.image.topics.get(topic_id)

@@ -22,10 +22,10 @@ from penstock.client.errors import (
 from penstock.client.network.catalog import NO_LEADER, LeaderAndEpoch, MetadataCatalog
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.failures import error_of_call
-from penstock.client.network.retry import Backoff
 from penstock.client.producer.options import ProducerConfig
 from penstock.client.producer.partitioner import next_sticky, partition_of_key
 from penstock.client.records import TopicPartition
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.keys import partition_of
 from penstock.protocol.limits import MAX_DURATION_MS
@@ -208,6 +208,12 @@ def test_backoff_doubles_with_jitter_up_to_its_bound() -> None:
         assert bound / 2 <= wait <= bound
     backoff.reset()
     assert backoff.next_ms() <= 10
+
+
+def test_backoff_without_chance_has_no_jitter() -> None:
+    backoff = Backoff(initial_ms=10, max_ms=50)
+    assert [backoff.next_ms(), backoff.next_s(), backoff.pause_ms, backoff.next_ms()] == [10, 0.02, 40, 40]
+    assert {backoff.next_ms() for _ in range(100)} == {50}
 
 
 def test_bootstrap_addresses() -> None:

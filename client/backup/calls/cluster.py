@@ -19,10 +19,10 @@ from penstock.client.errors import RequestTimeoutError, UnavailableError, is_ret
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import by_leader, list_offsets, refresh_leaders
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Isolation, TopicPartition
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import command_line

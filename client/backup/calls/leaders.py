@@ -15,8 +15,9 @@ from penstock.client.errors import RequestTimeoutError, UnavailableError, error_
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import ATTEMPT_TIMEOUT_MS, refresh_leaders
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.records import TopicPartition
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_LOG_END_QUERIES
 from penstock.protocol.payload import check_payload

@@ -26,6 +26,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import MISSING, ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.locations.s3_loop import run_request
 from penstock.client.backup.plans.backup_plan import StoredObjectInfo
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.printable import printable
 from penstock.protocol.text_files import FileError, read_pem
 
@@ -260,7 +261,7 @@ RETRY_TIMEOUT = timedelta(minutes=1)
 """For how long a request is repeated, from its first failure on."""
 FIRST_CONTACT_S = 2.0
 """Replaces RETRY_TIMEOUT for a store that has never answered, because its address is probably wrong."""
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0
+FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 200, 5_000
 NAMES_A_DELETE = 1_000
 """The most objects that S3 deletes in one request."""
 DELETES_AT_ONCE = 8
@@ -569,7 +570,7 @@ class S3ObjectStore:
 
     async def _repeated(self, request: Callable[[], Awaitable[_T]], *, once: bool = False) -> _T:
         """Make a request until it succeeds, fails for a reason that lasts, or has failed for RETRY_TIMEOUT."""
-        patience_s, pause_s = RETRY_TIMEOUT.total_seconds(), FIRST_PAUSE_S
+        patience_s, backoff = RETRY_TIMEOUT.total_seconds(), Backoff(random, FIRST_PAUSE_MS, LONGEST_PAUSE_MS)
         first_failure_s = None
         while True:
             try:
@@ -592,8 +593,7 @@ class S3ObjectStore:
             if self._has_answered and not self._has_warned:
                 self._has_warned = True
                 _LOG.warning("%s: %s; trying again for up to %.0f s", self._address, failure.text, patience_s)
-            await self._sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311  only so that requests are spread
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+            await self._sleep(backoff.next_s())
 
     def _reason_to_give_up(self, failing_s: float) -> str:
         """Return why a request is no longer retried, or "" if it still is."""

@@ -13,6 +13,7 @@ from penstock.client.cli.common.times import duration_text
 from penstock.client.cli.tools.backup import count_text, size_text
 from penstock.client.clock import Clock
 from penstock.client.mirror.runner import MirrorRunner, TopicProgress
+from penstock.protocol.backoff import Backoff
 
 LOOK_MS = 200
 RATE_MS = 10_000
@@ -84,8 +85,8 @@ async def show_progress(runner: MirrorRunner, clock: Clock) -> None:
 
 
 async def _show_first_copy(runner: MirrorRunner, clock: Clock) -> None:
-    meter, pause_ms = FirstCopyMeter(), FIRST_LINE_MS
-    line_ms = clock.monotonic_ms() + pause_ms
+    meter, pauses = FirstCopyMeter(), Backoff(initial_ms=FIRST_LINE_MS, max_ms=LINE_MS)
+    line_ms = clock.monotonic_ms() + pauses.next_ms()
     bar = ProgressBar(lambda: (meter.copied, meter.text()), 1, shows_times=False)
     with bar:
         while is_in_first_copy(topics := runner.progress()):
@@ -94,8 +95,7 @@ async def _show_first_copy(runner: MirrorRunner, clock: Clock) -> None:
             bar.size = max(1, meter.total)
             if now_ms >= line_ms and not sys.stderr.isatty():
                 say(f"first copy: {meter.text()}")
-                pause_ms = min(LINE_MS, 2 * pause_ms)
-                line_ms = now_ms + pause_ms
+                line_ms = now_ms + pauses.next_ms()
             await clock.sleep_ms(LOOK_MS)
 
 

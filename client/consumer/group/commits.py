@@ -23,10 +23,10 @@ from penstock.client.errors import (
     with_name,
 )
 from penstock.client.network.connection import BrokerConnection
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import TopicPartition
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb

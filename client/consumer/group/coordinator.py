@@ -14,9 +14,10 @@ from penstock.client.consumer.group.member import GroupMemberCore
 from penstock.client.errors import is_retriable, naming
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import error_of_call
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.tasks import spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.stream_status import StreamEndStatus

@@ -37,10 +37,11 @@ from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.errors import InvalidRequestError, is_retriable, is_unknown
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.list_offsets import ask_leaders
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.records import CommitPoint, Timestamp, TopicPartition
 from penstock.client.tasks import end_tasks, spawn
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb

@@ -25,9 +25,9 @@ from penstock.client.consumer.processing.policies import (
 )
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.network.dependencies import ClientDependencies
-from penstock.client.network.retry import Backoff
 from penstock.client.producer.producer import Producer
 from penstock.client.records import Record
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 
 PUBLISH_ATTEMPTS = 3

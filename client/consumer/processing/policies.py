@@ -13,6 +13,7 @@ from penstock.client.checks import shortened
 from penstock.client.consumer.callables import check_runs
 from penstock.client.errors import InvalidRequestError
 from penstock.client.records import Headers, Record
+from penstock.protocol.backoff import doubled, jittered
 from penstock.protocol.errors import PortableError
 from penstock.protocol.reasons import Reason
 
@@ -149,8 +150,7 @@ def delay_after(policy: Policy, attempts: int, chance: float) -> int:
     """Return how many ms a record waits after this many failed attempts."""
     if not isinstance(policy, Retry):
         return 0
-    max_delay_ms = min(policy.max_backoff_ms, policy.backoff_ms << min(attempts - 1, 30))
-    return round(max_delay_ms * (0.5 + chance / 2))
+    return round(jittered(doubled(policy.backoff_ms, policy.max_backoff_ms, attempts - 1), chance))
 
 
 def for_queue(policy: Policy | None) -> Policy:

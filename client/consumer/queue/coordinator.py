@@ -23,10 +23,11 @@ from penstock.client.errors import (
     is_unknown,
     naming,
 )
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.network.session import ClientSession
 from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.address import address_text
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb

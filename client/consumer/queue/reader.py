@@ -47,12 +47,12 @@ from penstock.client.errors import (
     UnknownQueueError,
     WrongTypeError,
 )
-from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Record
 from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
 from penstock.client.tasks import call_on, end_tasks, spawn
 from penstock.protocol import limits
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb

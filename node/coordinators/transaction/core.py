@@ -40,6 +40,7 @@ from penstock.node.coordinators.transaction.transitions import (
     without_waiting,
 )
 from penstock.node.partitions.transaction_ports import Participant, TransactionKey, TransactionRegistrationStatus
+from penstock.protocol.backoff import doubled
 from penstock.protocol.count_limits import Count, CountLimit, excess
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TRANSACTION_PARTICIPANTS
@@ -85,8 +86,8 @@ class TransactionMarkerSender:
         participants = in_order(state.participants)
         self._unsent = [(0, participant) for participant in participants]
         """The participants that still need a marker, each with the time at which to send it."""
-        self._pauses: dict[Participant, int] = {}
-        """The last pause of participants that answered with an error."""
+        self._failures: dict[Participant, int] = {}
+        """How often each participant has answered with an error."""
         self.missing: dict[Participant, PenstockError | None] = dict.fromkeys(participants)
         """Participants that do not show the end yet, and why."""
 
@@ -108,9 +109,9 @@ class TransactionMarkerSender:
             del self.missing[participant]
         else:
             self.missing[participant] = error
-            pause_ms = min(2 * self._pauses.get(participant, FIRST_PAUSE_MS // 2), LONGEST_PAUSE_MS)
-            self._pauses[participant] = pause_ms
-            self._unsent.append((now_ms + pause_ms, participant))
+            failures = self._failures.get(participant, 0)
+            self._failures[participant] = failures + 1
+            self._unsent.append((now_ms + doubled(FIRST_PAUSE_MS, LONGEST_PAUSE_MS, failures), participant))
 
     def unfinished(self) -> PenstockError:
         """Return the error for a request that cannot wait longer."""

@@ -25,6 +25,7 @@ from penstock.node.partitions.repair.leader_check import LeaderChecks
 from penstock.node.partitions.replicas import ReplicaLogStore, ReplicaManager
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.node.process.threads import Work, in_thread
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage
@@ -236,7 +237,7 @@ class Repairer:
     # ---- rounds
 
     async def _work(self, key: PartitionKey, damaged: _DamagedLog) -> None:
-        pause_ms = 0
+        backoff, pause_ms = Backoff(initial_ms=FIRST_PAUSE_MS, max_ms=LAST_PAUSE_MS), 0.0
         try:
             while (partition := self._replicas.find(key)) is not None and (log := partition.shell.log) is not None:
                 began_ms = monotonic_ms()
@@ -248,7 +249,7 @@ class Repairer:
                     return
                 if has_repaired:  # a failed repair may succeed now
                     continue
-                pause_ms = min(max(FIRST_PAUSE_MS, 2 * pause_ms), LAST_PAUSE_MS)
+                pause_ms = backoff.next_ms()
                 is_uncommitted = any(each.end > partition.high_watermark for each in damaged.known)
                 wait_ms = min(pause_ms, UNCOMMITTED_PAUSE_MS) if is_uncommitted else pause_ms
                 await wait_with_timeout(damaged.reported, max(wait_ms, 3 * (monotonic_ms() - began_ms)) / 1000)
@@ -258,7 +259,7 @@ class Repairer:
         finally:
             damaged.task = damaged.repaired = None
 
-    def _copier(self, partition: Partition, log: Log, damaged: _DamagedLog, timeout_ms: int) -> RangeCopier:
+    def _copier(self, partition: Partition, log: Log, damaged: _DamagedLog, timeout_ms: float) -> RangeCopier:
         image = self._image()
         info = image.partition(*log.key)
         other_replicas = [node for node in (info.replicas if info else ()) if node != self._replicas.node_id]

@@ -32,6 +32,7 @@ from penstock.node.partitions.replication.wire import (
     size_of,
 )
 from penstock.node.process.wakeup import Wakeup
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.connecting import Outage, plain_reason
 from penstock.protocol.stream_status import StreamEndStatus
 from penstock.storage import PartitionKey
@@ -90,7 +91,7 @@ class ReplicaFetcher:
         self._slots: dict[int, tuple[ReplicaShell, ReplicaSessionKey]] = {}  # the open sessions, by slot number
         self._numbers: dict[ReplicaShell, set[int]] = {}
         """The slot numbers of each replica."""
-        self._reopen_ms: dict[PartitionKey, int] = {}  # each partition's next pause between sessions
+        self._backoffs: dict[PartitionKey, Backoff] = {}  # each partition's pauses between sessions
         self._opened: dict[PartitionKey, float] = {}  # when its last session began
         self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}  # the timers that end those pauses
         # The contents of the next message: sessions to close, to open and to acknowledge, by slot; credit to return.
@@ -114,7 +115,7 @@ class ReplicaFetcher:
     def add_replica(self, replica: ReplicaShell) -> None:
         """Follow a partition in this stream."""
         self._members[replica.key] = replica
-        self._reopen_ms.pop(replica.key, None)
+        self._backoffs.pop(replica.key, None)
         self._wanted.set()
         if self._task is None:
             self._task = asyncio.create_task(self._run())
@@ -142,12 +143,11 @@ class ReplicaFetcher:
             self._reopen(replica)
             return
         loop = asyncio.get_running_loop()
-        pause = self._reopen_ms.get(replica.key, REOPEN_FIRST_MS)
-        if (loop.time() - self._opened.get(replica.key, loop.time())) * 1000 > pause:
-            pause = REOPEN_FIRST_MS
-        self._reopen_ms[replica.key] = min(2 * pause, REOPEN_LAST_MS)
+        backoff = self._backoffs.setdefault(replica.key, Backoff(initial_ms=REOPEN_FIRST_MS, max_ms=REOPEN_LAST_MS))
+        if (loop.time() - self._opened.get(replica.key, loop.time())) * 1000 > backoff.pause_ms:
+            backoff.reset()
         self._cancel_timer(replica.key)
-        self._timers[replica.key] = loop.call_later(pause / 1000, self._reopen, replica)
+        self._timers[replica.key] = loop.call_later(backoff.next_s(), self._reopen, replica)
 
     def drop(self, replica: ReplicaShell) -> None:
         """Stop following a partition here, whether or not it has a session."""
@@ -164,7 +164,7 @@ class ReplicaFetcher:
 
     def _drop(self, key: PartitionKey) -> None:
         self._members.pop(key, None)
-        self._reopen_ms.pop(key, None)
+        self._backoffs.pop(key, None)
         self._opened.pop(key, None)
         self._cancel_timer(key)
 
@@ -237,7 +237,7 @@ class ReplicaFetcher:
     # ---- the stream
 
     async def _run(self) -> None:
-        pause = FIRST_PAUSE_MS
+        backoff = Backoff(self._rng, FIRST_PAUSE_MS, LAST_PAUSE_MS)
         while True:
             if not self._members:
                 self._wanted.clear()
@@ -245,9 +245,8 @@ class ReplicaFetcher:
             node_epoch = self._dependencies.node_epoch
             channel = self._dependencies.dial(self.leader) if node_epoch is not None else None
             if channel is not None and node_epoch is not None and await self._serve(channel, node_epoch):
-                pause = FIRST_PAUSE_MS
-            await asyncio.sleep(pause / 1000 * self._rng.uniform(0.5, 1.0))
-            pause = min(2 * pause, LAST_PAUSE_MS)
+                backoff.reset()
+            await asyncio.sleep(backoff.next_s())
 
     async def _serve(self, channel: grpc.aio.Channel, node_epoch: int) -> bool:
         """Use one stream until it breaks. Return whether the leader had accepted it."""

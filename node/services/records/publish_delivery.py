@@ -35,6 +35,7 @@ from penstock.node.services.records.publish_messages import new_records
 from penstock.node.services.records.repeats import check_repeat
 from penstock.node.services.records.shared_batches import ELSEWHERE, BatchOutcome, PublishBatch, Published, Records
 from penstock.node.services.rpc.status import fault
+from penstock.protocol.backoff import doubled
 from penstock.protocol.batch import NOT_STAMPED, BatchHeader, ProducerStamp, build, header_of, request_stamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -222,14 +223,14 @@ class BatchRouter:
 class _Delivery:
     """The attempts for one batch."""
 
-    __slots__ = ("_batch", "_effect", "_news", "_pause_s", "_retries", "_router")
+    __slots__ = ("_batch", "_effect", "_leaderless_attempts", "_news", "_retries", "_router")
 
     def __init__(self, router: BatchRouter, batch: PublishBatch) -> None:
         self._router, self._batch = router, batch
         self._effect = _IDEMPOTENT if batch.request_id else _UNREPEATABLE
         self._retries = Retries(batch.deadline, ELSEWHERE, self._effect)
         self._news: asyncio.Event
-        self._pause_s = RETRY_S
+        self._leaderless_attempts = 0
 
     def attempt(self, _: object = None) -> None:
         """Begin the next attempt."""
@@ -262,9 +263,10 @@ class _Delivery:
     def _next_pause_s(self) -> float:
         """Thousands of batches may wait for a leader, and their attempts would take the loop's time."""
         if not self._router.is_leaderless(self._batch):
-            self._pause_s = RETRY_S
+            self._leaderless_attempts = 0
             return RETRY_S
-        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, LEADERLESS_PAUSE_S)
+        pause_s = doubled(RETRY_S, LEADERLESS_PAUSE_S, self._leaderless_attempts)
+        self._leaderless_attempts += 1
         if pause_s == LEADERLESS_PAUSE_S:  # however few bytes they have
             self._router.stalled.watch()
         return max(RETRY_S, min(pause_s, self._batch.deadline - loop_s() - RETRY_S))

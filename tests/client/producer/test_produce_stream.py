@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from penstock.client.clock import SystemClock
-from penstock.client.network.retry import Backoff
 from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
 from penstock.client.producer.dispatcher import STUCK_MS
 from penstock.client.producer.produce_stream import HOLD_MS, IN_LINE_MS, LeaderProduceStream, PartitionSendQueue
 from penstock.client.producer.sequencing import InFlightBatchWindow
 from penstock.client.tasks import end_tasks
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, record_pb2
 from penstock.v1 import producer_service_pb2 as pb

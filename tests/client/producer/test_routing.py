@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.network.retry import Backoff
 from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumulator
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.produce_stream import PartitionSendQueue
 from penstock.client.producer.sequencing import InFlightBatch, InFlightBatchWindow
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.batch import NOT_STAMPED
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.errors import PenstockError

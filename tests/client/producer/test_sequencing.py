@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from penstock.client.errors import OutcomeUnknownError, UnavailableError, make_error
-from penstock.client.network.retry import INITIAL_BACKOFF_MS, Backoff
 from penstock.client.producer.sequencing import MAX_PRODUCER_EPOCH, BatchSendResult, InFlightBatchWindow
+from penstock.protocol.backoff import INITIAL_BACKOFF_MS, Backoff
 from penstock.protocol.batch import BatchHeader, ProducerStamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason

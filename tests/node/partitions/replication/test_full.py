@@ -84,7 +84,10 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
         assert cluster.info.isr == (1, 2)
         sent = [send(cluster.leader.partition, request_of(b"%d" % number)) for number in range(5)]
         await asyncio.gather(*sent)
-        await until(lambda: link._reopen_ms.get(KEY) == REOPEN_LAST_MS, what="the pause has grown to its end")
+        await until(
+            lambda: KEY in link._backoffs and link._backoffs[KEY].pause_ms == REOPEN_LAST_MS,
+            what="the pause has grown to its end",
+        )
         assert len(failed) <= 10  # 10 + 20 + … + 640 ms
         told = [record for record in caplog.records if "append failed" in record.getMessage()]
         assert len(told) == 1
@@ -97,7 +100,7 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
     assert session is not None
     assert session.session is not None
     link.leave(full.partition.shell, session.session, retry=True)
-    assert link._reopen_ms[KEY] == 2 * REOPEN_FIRST_MS
+    assert link._backoffs[KEY].pause_ms == 2 * REOPEN_FIRST_MS
 
 
 async def test_a_full_follower_tells_its_store_how_far_behind_it_is(cluster, monkeypatch):
