@@ -31,8 +31,8 @@ from penstock.protocol.backoff import Backoff
 from penstock.protocol.batch import ProducerStamp, serialized_head
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import varint
 from penstock.protocol.stream_status import StreamEndStatus
+from penstock.protocol.varints import varint
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 

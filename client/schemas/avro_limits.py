@@ -7,7 +7,7 @@ also ask it for billions of nulls. Few schemas allow such values, and only their
 from collections.abc import Mapping
 from typing import Any
 
-from penstock.client.schemas.codec import MAX_VALUE_DEPTH, NotFramedError, TooDeepError, read_varint
+from penstock.client.schemas.codec import MAX_VALUE_DEPTH, NotFramedError, TooDeepError, read_zigzag
 
 MAX_EMPTY_ITEMS = 10_000
 """The most items that take no bytes, in all arrays of a value together."""
@@ -100,7 +100,7 @@ class _Walk:
                     raise ValueError(f"it has more than {MAX_EMPTY_ITEMS:,} items that take no bytes")
 
     def _number(self) -> int:
-        number, self.at = read_varint(self._data, self.at)
+        number, self.at = read_zigzag(self._data, self.at)
         return number
 
     def _skip_bytes(self, count: int) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 
 from penstock._extras import install_command
 from penstock.client.errors import InvalidRequestError
+from penstock.protocol.varints import read_varint, varint
 
 Format: TypeAlias = Literal["avro", "json", "protobuf"]
 FORMATS: tuple[Format, ...] = ("avro", "json", "protobuf")
@@ -84,7 +85,6 @@ HEAD_BYTES = 5
 MAX_ID = (1 << 32) - 1
 MAX_STEPS = 100
 """The longest path to a message type. Protobuf types are not nested more deeply."""
-MAX_VARINT_BYTES = 10
 
 
 class NotFramedError(ValueError):
@@ -111,40 +111,30 @@ def encode_path(steps: Sequence[int]) -> bytes:
     """Encode the path to a message type: its outermost type's index in the file, then the index at each inner level."""
     if list(steps) == [0]:
         return b"\0"
-    return b"".join(_varint(step << 1) for step in (len(steps), *steps))
+    return b"".join(varint(step << 1) for step in (len(steps), *steps))
 
 
 def decode_path(data: bytes, start: int = HEAD_BYTES) -> tuple[list[int], int]:
     """Return the path that begins at `start`, and where the message begins. Raises NotFramedError."""
-    count, at = read_varint(data, start)
+    count, at = read_zigzag(data, start)
     if count == 0:
         return [0], at
     if not 0 < count <= MAX_STEPS:
         raise NotFramedError(f"the path to its message type has {count} steps")
     steps = []
     for _ in range(count):
-        step, at = read_varint(data, at)
+        step, at = read_zigzag(data, at)
         steps.append(step)
     return steps, at
 
 
-def _varint(number: int) -> bytes:
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
-
-
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
+def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
     """Read a zigzag varint. Return it and the position after it. Raises NotFramedError."""
-    number = 0
-    for index, byte in enumerate(data[at : at + MAX_VARINT_BYTES]):
-        number |= (byte & 0x7F) << 7 * index
-        if byte < 0x80:
-            return (number >> 1) ^ -(number & 1), at + index + 1
-    raise NotFramedError("the path to its message type is incomplete")
+    try:
+        number, end = read_varint(data, at)
+    except (IndexError, OverflowError):
+        raise NotFramedError("the path to its message type is incomplete") from None
+    return (number >> 1) ^ -(number & 1), end
 
 
 # ---- Imports libraries that only schemas need. Without them the error names the command that installs them.

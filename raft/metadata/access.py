@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.raft.metadata.access_copies import (
     ACL,
     NO_COPIES,

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol import limits
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.v1 import queue_service_pb2 as v1
 
 _QUEUES_TAG = varint(pb.MetadataSnapshot.QUEUES_FIELD_NUMBER << 3 | 2)  # protobuf's wire type 2: length-delimited

@@ -8,8 +8,8 @@ from itertools import groupby
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.protocol.record_set import varint
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.protocol.varints import varint
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, AccessSnapshotEncoder, table_of
 from penstock.raft.metadata.command import SUPPORTED_LEVEL
 from penstock.raft.metadata.image import (

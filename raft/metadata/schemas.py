@@ -18,7 +18,7 @@ from typing import NamedTuple
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import decompress
 from penstock.protocol.limits import MAX_SUBJECT_NAME
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
 _CONTENT_BYTES = 28

@@ -16,8 +16,8 @@ from penstock.protocol.record_set import (
     checked_timestamp,
     encode_headers,
     encode_record_set,
-    varint,
 )
+from penstock.protocol.varints import varint
 from penstock.v1 import record_pb2 as pb
 
 pytestmark = pytest.mark.long

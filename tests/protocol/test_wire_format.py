@@ -17,7 +17,7 @@ from penstock.protocol import batch, compiled, payload
 from penstock.protocol.batch import NewRecord, build, header_of, seal, serialized_head
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.protocol.wire_format import MAX_FIELDS
 from penstock.raft.metadata.image import TopicConfig, TopicInfo
 from penstock.v1 import record_pb2

@@ -22,6 +22,7 @@ from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.protocol.payload import check_payload
 from penstock.protocol.priority_settings import PRIORITY_SETTINGS, has_priorities, without_priorities
+from penstock.protocol.varints import read_varint
 
 # ---- Segments: the batches of a part of a log, as one object of a backup.
 #
@@ -483,8 +484,8 @@ def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int
     prefix = _BATCH_PREFIX.match(content, at)
     if prefix is None:
         return None, len(content)
-    # The prefix holds the batch's length as a varint: 7 bits in each byte, the lowest first.
-    end = prefix.end() + sum((byte & 0x7F) << 7 * index for index, byte in enumerate(prefix[1]))
+    length, _ = read_varint(prefix[1], 0)
+    end = prefix.end() + length
     if end > len(content):
         return None, len(content)
     try:

@@ -28,7 +28,7 @@ from penstock.client.backup.formats.backup_format import (
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import NO_TIMESTAMP
 from penstock.protocol.payload import check_payload
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 
 BLOCK_BYTES, BLOCK_BATCHES = 1024 * 1024, 1_000

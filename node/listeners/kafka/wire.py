@@ -13,6 +13,8 @@ from contextvars import ContextVar
 from struct import Struct, error, pack, unpack_from
 from typing import Generic, NamedTuple, TypeVar
 
+from penstock.protocol.varints import read_varint
+
 Message = TypeVar("Message")
 Item = TypeVar("Item")
 Buffer = bytes | memoryview
@@ -101,20 +103,12 @@ def _count_items(count: int) -> None:
 def get_varint(frame: memoryview, at: int) -> tuple[int, int]:
     """Read an unsigned number of up to 32 bits."""
     value = frame[at]
-    at += 1
     if value < 128:
-        return value, at
-    value &= 127
-    shift = 7
-    while True:
-        byte = frame[at]
-        at += 1
-        value |= (byte & 127) << shift
-        if byte < 128:
-            break
-        shift += 7
-        if shift > 28:
-            raise KafkaDecodeError("a varint has more than five bytes")
+        return value, at + 1
+    try:
+        value, at = read_varint(frame, at, 5)
+    except OverflowError:
+        raise KafkaDecodeError("a varint has more than five bytes") from None
     if value > _MAX_VARINT:
         raise KafkaDecodeError("a varint has more than 32 bits")
     return value, at

@@ -28,8 +28,9 @@ from penstock.node.services.rpc.record_fields import (
 from penstock.protocol import limits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import TABLE_SIZE, varint
+from penstock.protocol.record_set import TABLE_SIZE
 from penstock.protocol.tuples import new
+from penstock.protocol.varints import varint
 from penstock.v1 import queue_service_pb2 as pb
 
 RECEIPT = struct.Struct(f">Q16sI{NUMBER.size}sq")

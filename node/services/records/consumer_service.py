@@ -34,7 +34,7 @@ from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.kafka_batch import is_kafka
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.storage import LogBatch
 from penstock.v1 import common_pb2
 from penstock.v1 import consumer_service_pb2 as pb

@@ -8,7 +8,8 @@ from functools import lru_cache
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from penstock.protocol.record_set import TABLE_SIZE, varint
+from penstock.protocol.record_set import TABLE_SIZE
+from penstock.protocol.varints import varint
 from penstock.v1 import consumer_service_pb2 as pb
 
 # The protobuf tags of the fields: the field's number << 3 | its wire type.

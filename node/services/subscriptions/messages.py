@@ -26,7 +26,8 @@ from penstock.node.services.rpc.record_fields import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import TABLE_SIZE, varint
+from penstock.protocol.record_set import TABLE_SIZE
+from penstock.protocol.varints import varint
 from penstock.v1 import consumer_service_pb2 as pb
 
 RESPONSE_BYTES = 1024 * 1024

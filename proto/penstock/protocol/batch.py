@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from penstock.protocol.compiled import checked_header
 from penstock.protocol.compression import compress, decompress
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 from penstock.protocol.wire_format import check_encoding
 from penstock.v1 import record_pb2 as pb
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from penstock.protocol.batch import InvalidBatchError
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import varint
 
 TABLE_SIZE = 8192
 """Smaller lengths, offsets and times are looked up in a table, larger ones are computed."""

@@ -8,12 +8,14 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from penstock.protocol.compiled import count_fields
+from penstock.protocol.varints import read_varint
 
 FIELDS_PER_OBJECT = 16
 """This many plain fields cost as much as an object. A message may repeat a field any number of times."""
 MOST_DEPTH = 32
 _NOT_PACKED = {FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES}
-_FIXED_BYTES = {1: 8, 5: 4}
+_FIXED_BYTES = {0: 0, 1: 8, 5: 4}
+"""For each wire type without a length: the bytes that follow the tag, and the number if it has one."""
 
 Layout = list[Any]
 """For each field number: a nested message's layout, True for a list of numbers, False for one of texts, or None."""
@@ -59,21 +61,10 @@ def _count(layout: Layout, data: memoryview, depth: int, most: int) -> tuple[int
 
 def _field(data: memoryview, at: int) -> tuple[int, int, int] | None:
     """Return a field's tag, and where its content begins and ends. Return None if it is malformed, or a group."""
-    tag, at = _varint(data, at)
-    if not 0 <= tag < 1 << 32:
+    try:
+        tag, at = read_varint(data, at)
+        number, at = read_varint(data, at) if tag & 7 in {0, 2} else (0, at)
+    except (IndexError, OverflowError):
         return None
-    size = _FIXED_BYTES.get(tag & 7, -1)
-    if tag & 7 in {0, 2}:
-        number, at = _varint(data, at)
-        size = number if tag & 7 == 2 or number < 0 else 0
-    return (tag, at, at + size) if 0 <= size <= len(data) - at else None
-
-
-def _varint(data: memoryview, at: int) -> tuple[int, int]:
-    """Return a number, or -1 if there is none, and where it ends."""
-    number = 0
-    for index, byte in enumerate(data[at : at + 10]):
-        number |= (byte & 0x7F) << 7 * index
-        if byte < 0x80:
-            return number if number < 1 << 64 else -1, at + index + 1
-    return -1, at
+    size = number if tag & 7 == 2 else _FIXED_BYTES.get(tag & 7, -1)
+    return (tag, at, at + size) if tag < 1 << 32 and number < 1 << 64 and 0 <= size <= len(data) - at else None

@@ -12,6 +12,7 @@ from operator import index
 from typing import Any
 
 from penstock.protocol.compiled import write_records
+from penstock.protocol.varints import varint
 from penstock.v1 import record_pb2 as pb
 
 TABLE_SIZE = 4096
@@ -28,16 +29,6 @@ _OFFSET, _TIMESTAMP, _KEY, _VALUE, _HEADER = b"\x08", b"\x10", b"\x1a", b'"', b"
 
 Stamps = Sequence[tuple[int, int]]
 """Runs of equal timestamps: index of the first record of the run, timestamp in ms. The first run begins at 0."""
-
-
-def varint(number: int) -> bytes:
-    """Encode a number from 0 to 2^64-1 as protobuf does."""
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
 
 
 _VARINTS = [varint(number) for number in range(TABLE_SIZE)]

@@ -18,7 +18,8 @@ from penstock.protocol.kafka_records import (
     encode_records,
     text_headers_of,
 )
-from penstock.protocol.record_set import TABLE_SIZE, encode_headers, unrolled, varint
+from penstock.protocol.record_set import TABLE_SIZE, encode_headers, unrolled
+from penstock.protocol.varints import read_varint, varint
 from penstock.v1 import record_pb2 as pb
 
 PIECE_RECORDS = 2_000
@@ -91,11 +92,12 @@ def record_set_pieces(data: bytes, count: int) -> Iterator[tuple[bytes, int]]:
         yield data, count
         return
     begin = position = records = 0
+    end = len(data)
     try:
-        while position < len(data):
+        while position < end:
             if data[position] != _RECORD:
                 raise InvalidBatchError("the records of the batch are not a RecordSet")
-            size, position = _varint(data, position + 1)
+            size, position = read_varint(data, position + 1, end)
             position += size
             records += 1
             if records == PIECE_RECORDS:
@@ -105,17 +107,6 @@ def record_set_pieces(data: bytes, count: int) -> Iterator[tuple[bytes, int]]:
         raise InvalidBatchError("the batch ends within a record") from None
     if records:
         yield data[begin:], records
-
-
-def _varint(data: bytes, position: int) -> tuple[int, int]:
-    number = shift = 0
-    while True:
-        byte = data[position]
-        position += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number, position
-        shift += 7
 
 
 def _columns(data: bytes, count: int, first: int) -> KafkaRecords:

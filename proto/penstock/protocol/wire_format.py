@@ -11,7 +11,7 @@ from typing import TypeAlias, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from penstock.protocol.record_set import varint
+from penstock.protocol.varints import MAX_VARINT_BYTES, read_varint, varint
 
 M = TypeVar("M", bound=Message)
 Nesting: TypeAlias = Mapping[int, "Nesting"]
@@ -20,7 +20,6 @@ Nesting: TypeAlias = Mapping[int, "Nesting"]
 MAX_FIELDS = 64
 """The most fields that a batch may have. It has 12 today."""
 _VARINT, _LENGTH, _START_GROUP, _END_GROUP = 0, 2, 3, 4
-_VARINT_BYTES = 10
 _FIXED_BYTES = {1: 8, 5: 4, _START_GROUP: 0, _END_GROUP: 0}
 
 
@@ -33,7 +32,7 @@ def check_encoding(data: bytes) -> None:
             raise DecodeError(f"the tag or the length of field {number} is not written in its shortest form")
         if tag & 7 in (_START_GROUP, _END_GROUP):  # they nest, and each library has its own limit for the depth
             raise DecodeError(f"field {number} is a group")
-        if tag & 7 == _VARINT and end - start == _VARINT_BYTES and data[end - 1] > 1:
+        if tag & 7 == _VARINT and end - start == MAX_VARINT_BYTES and data[end - 1] > 1:
             raise DecodeError(f"the value of field {number} has more than 64 bits")
         if number in numbers:
             raise DecodeError(f"field {number} is written twice")
@@ -84,9 +83,8 @@ def _fields(data: bytes) -> Iterator[tuple[int, int, int, bool]]:
 
 def _varint_at(data: bytes, at: int) -> tuple[int, int, bool]:
     """Return a number, where it ends, and whether it is padded."""
-    number = 0
-    for index, byte in enumerate(data[at : at + _VARINT_BYTES]):
-        number |= (byte & 0x7F) << 7 * index
-        if byte < 0x80:
-            return number, at + index + 1, index > 0 and not byte
-    raise DecodeError(f"the number at byte {at} does not end")
+    try:
+        number, end = read_varint(data, at)
+    except (IndexError, OverflowError):
+        raise DecodeError(f"the number at byte {at} does not end") from None
+    return number, end, end - at > 1 and not data[end - 1]
