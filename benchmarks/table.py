@@ -14,6 +14,7 @@ from benchmarks.registry import BASELINE, CEILING, CONTROL, ON_JVM, PRODUCT
 from benchmarks.summary import LATENCY_KINDS, Spread, Summary
 from benchmarks.warmth import describe
 from benchmarks.workloads import ROUNDS
+from penstock.protocol.wording import counted
 
 NOTHING = "-"
 RATES = ("throughput", "parallel", "consume", "senders", "producers", "commits", "queue", *ROUNDS)
@@ -241,17 +242,13 @@ def machine_lines(summary: Summary) -> list[str]:
     memory = f"{machine['memory_bytes'] / 1e9:.1f} GB of memory"
     syncs_text = f"p50 {syncs['p50']:.2f} ms, p99 {syncs['p99']:.2f} ms, at most {syncs['max']:.2f} ms"
     return [
-        f"{form}, {_counted(repeats, unit)}, begun {results.began}{commit}",
+        f"{form}, {counted(repeats, unit)}, begun {results.began}{commit}",
         f"{machine['cpu']}, {machine['cores']} cores, {memory}, {machine['kernel']}",
         f"disk: {machine['disk']['filesystem']}; a bare 4 KiB append with fsync takes {syncs_text}",
         f"{interpreter_of(machine)}, {packages}",
         *_method(summary),
         *_warmth(summary),
     ]
-
-
-def _counted(count: int, unit: str) -> str:
-    return f"{count} {unit}{'s' if count != 1 else ''}"
 
 
 def _method(summary: Summary) -> list[str]:
@@ -266,7 +263,7 @@ def _method(summary: Summary) -> list[str]:
         own = [run for run in runs if run.comparison == comparison]
         systems, rounds = ", ".join(dict.fromkeys(run.system for run in own)), len({run.repeat for run in own})
         resting = median(run.resting_cores for run in own)
-        lines.append(f"up together for {_counted(rounds, 'round')}: {systems}; those at rest used {resting:.2f} cores")
+        lines.append(f"up together for {counted(rounds, 'round')}: {systems}; those at rest used {resting:.2f} cores")
     if len(lines) > 2:
         lines.append("a system has the figures of the first of these comparisons that ran the workload on it")
     if results.baseline:

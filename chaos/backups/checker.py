@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from penstock.chaos import bank
-from penstock.chaos.checker.check import EXAMPLES, NAMED
+from penstock.chaos.checker.check import EXAMPLES
 from penstock.chaos.checker.verdict import Anomaly, Operation, Verdict
 from penstock.chaos.history import Entry
 from penstock.chaos.workload.options import ORDERS
+from penstock.protocol.wording import some
 
 
 class Call(NamedTuple):
@@ -58,11 +59,6 @@ class Restored:
                     yield key, bank.Balance(*self.contents["balances"][key]), due.get(key, bank.Balance())
 
 
-def _some(values: Iterable[int] | Iterable[str]) -> str:
-    texts = [str(value) for value in values]
-    return ", ".join(texts[:NAMED]) + (f" and {len(texts) - NAMED} more" if len(texts) > NAMED else "")
-
-
 # ---- what holds for any backup
 
 
@@ -75,7 +71,7 @@ def _lost_order(one: Restored) -> Iterator[str]:
         and one.contents["orders"][send["partition"]][ok["offset"] : ok["offset"] + 1] != [send["value"]]
     ]
     if lost:
-        yield f"the orders {_some(lost)} are not at their offsets"
+        yield f"the orders {some(lost)} are not at their offsets"
 
 
 def _skipped_work(one: Restored) -> Iterator[str]:
@@ -86,15 +82,15 @@ def _skipped_work(one: Restored) -> Iterator[str]:
             yield f"{program} is at {positions}, but the orders end at {ends}"
         for key in bank.entry_keys(program):
             if missing := sorted(set(one.done(program)) - one.entries(key).keys()):
-                yield f"{program} is done with the orders {_some(missing)}, which have no entry {key}"
+                yield f"{program} is done with the orders {some(missing)}, which have no entry {key}"
     if behind := [key for key, found, due in one.balances() if found.transfers < due.transfers]:
-        yield f"the accounts {_some(behind)} lack transfers that their teller is done with"
+        yield f"the accounts {some(behind)} lack transfers that their teller is done with"
 
 
 def _lost_key(one: Restored) -> Iterator[str]:
     """A key of a compacted topic that had a value from the start has none."""
     if lost := [key for name in bank.TELLERS for key in bank.accounts(name) if key not in one.contents["balances"]]:
-        yield f"the accounts {_some(lost)} have no balance"
+        yield f"the accounts {some(lost)} have no balance"
     if one.contents["archive"] != one.archive_keys:
         yield f"the archive has {one.contents['archive']} of {one.archive_keys} keys"
 
@@ -119,13 +115,13 @@ def _torn_transaction(one: Restored) -> Iterator[str]:
     for teller in bank.TELLERS:
         for key in bank.entry_keys(teller):
             if extra := sorted(one.entries(key) - Counter(one.done(teller))):
-                yield f"the orders {_some(extra)} have more entries {key} than the teller's offsets account for"
+                yield f"the orders {some(extra)} have more entries {key} than the teller's offsets account for"
 
 
 def _wrong_balance(one: Restored) -> Iterator[str]:
     """A balance is not the sum of the transfers below its teller's offsets."""
     if wrong := [f"{key} has {tuple(found)}, not {tuple(due)}" for key, found, due in one.balances() if found != due]:
-        yield f"in cents and transfers, {_some(wrong)}"
+        yield f"in cents and transfers, {some(wrong)}"
 
 
 def _stale_backup(one: Restored) -> Iterator[str]:
@@ -136,7 +132,7 @@ def _stale_backup(one: Restored) -> Iterator[str]:
             yield f"{program} is at {positions}, but was at {before} before the backup"
     keyed = ((send["key"], ok["offset"]) for send, ok in one.acknowledged if send["topic"] == bank.BALANCES)
     if stale := sorted({key for key, offset in keyed if one.contents["latest"].get(key, -1) < offset}):
-        yield f"the keys {_some(stale)} lack values that were acknowledged before the backup"
+        yield f"the keys {some(stale)} lack values that were acknowledged before the backup"
 
 
 Checks = dict[str, Callable[[Restored], Iterator[str]]]
@@ -234,7 +230,7 @@ def _reasons(facts: _Facts) -> Iterator[str]:
         if one["stage"] == "resumed" and all(at == [*map(len, one["orders"])] for at in one["positions"].values())
     }
     if unfinished := sorted({*facts.created, *facts.restores} - finished):
-        yield f"the programs have not gone on to the end from the backups {_some(unfinished)}"
+        yield f"the programs have not gone on to the end from the backups {some(unfinished)}"
     if not facts.points:
         yield "no backup was restored as a restore point"
     if not any(one["oldest"] for one in contents if one["stage"] == "restored"):

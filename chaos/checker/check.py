@@ -8,6 +8,7 @@ from penstock.chaos.checker.ingest import ingest
 from penstock.chaos.checker.registry import ALLOWANCES, CHECKS
 from penstock.chaos.checker.verdict import Anomaly, Verdict
 from penstock.chaos.checker.writes import FAIL
+from penstock.protocol.wording import some
 
 EXAMPLES = 10
 """How many anomalies of each kind are listed. The others are only counted."""
@@ -50,8 +51,7 @@ def _reasons(facts: Facts) -> list[str]:
         reasons.append("nothing was acknowledged by all in-sync replicas")
     unread = [str(facts.spots[spot]) for spot in _spots_to_read(facts) if not facts.is_complete(spot)]
     if unread:
-        more = f" and {len(unread) - NAMED} more" if len(unread) > NAMED else ""
-        where = ", ".join(unread[:NAMED]) + more
+        where = some(unread, NAMED)
         reasons.append(f"the final reading, in both isolation levels and to a known end, is incomplete for {where}")
     unfinished = [queue.name for queue in facts.queues if queue.drain is None or queue.letters_read is None]
     return reasons + [f"queue {name} was not drained, or its dead letters were not read" for name in unfinished]

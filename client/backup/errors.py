@@ -1,16 +1,9 @@
 """The exceptions raised when a backup is made, read or restored. An "object" is a file in the backup's object store."""
 
-from collections.abc import Sequence
-
 MISSING = "it is missing"
 """The problem of an object that the store does not have."""
 NAMED = 5
 """An error message names at most this many ranges of offsets, topics or groups."""
-
-
-def some(names: Sequence[str]) -> str:
-    """Return the first names for a message, and how many more there are."""
-    return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED} more" if len(names) > NAMED else "")
 
 
 class BackupError(Exception):

@@ -32,7 +32,7 @@ from penstock.client.errors import ClientClosedError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.producer import producer as _producer
 from penstock.client.producer import transaction as _transaction
-from penstock.client.producer.deliveries import counted, warn
+from penstock.client.producer.deliveries import warn
 from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
@@ -42,6 +42,7 @@ from penstock.client.schemas.serdes import serializer_of
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
+from penstock.protocol.wording import counted
 
 __all__ = ["HANDOVER_BYTES", "HANDOVER_RECORDS", "RECORDS_A_TURN", "Producer"]
 
@@ -347,7 +348,8 @@ class Producer(BlockingRecordSender[V, K]):
         if self._inner._lifecycle.state is not State.NEW:
             self._inner._lifecycle.give_up(why)
         else:  # a callback has blocked the loop since before the first `send`
-            warn(f"a producer gave up {counted(len(self._handed))} that nobody waited for: {why}")
+            given_up = counted(len(self._handed), "record", commas=False)
+            warn(f"a producer gave up {given_up} that nobody waited for: {why}")
 
 
 def _close_and_wait(

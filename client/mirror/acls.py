@@ -23,6 +23,7 @@ from penstock.client.mirror.topics import TopicAction, TopicPlan, TopicSelection
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME
 from penstock.protocol.printable import command_line, printable, shell_word
+from penstock.protocol.wording import some
 
 ACLS_IN_REQUEST = 200
 NAMED = 10
@@ -599,6 +600,4 @@ def _text(acl: Acl) -> str:
 
 def listed(names: Iterable[str]) -> str:
     """List the first NAMED names for a note, and count the rest."""
-    ordered = sorted(set(names))
-    more = len(ordered) - NAMED
-    return ", ".join(map(repr, ordered[:NAMED])) + (f" and {more} more" if more > 0 else "")
+    return some([*map(repr, sorted(set(names)))], NAMED)

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from penstock.client.backup.errors import some
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
@@ -18,6 +17,7 @@ from penstock.client.mirror.topics import TargetTopic, TopicSelection
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.prefix_quotas import overlapping_prefix
+from penstock.protocol.wording import some
 from penstock.v1.quota_service_pb2 import ListPrefixQuotasResponse
 
 _PARTIAL = (

@@ -23,6 +23,7 @@ from penstock.client.producer.options import OnBatch, OnDelivery
 from penstock.client.producer.record_types import never_runs
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery, DuplicateDelivery
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.wording import counted
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 
@@ -139,7 +140,8 @@ class UnreportedFailures:
         cause = next((count.cause.message for count in counts if count.cause is not None), "")
         why = "; ".join(filter(None, (occasion, cause))) or CLOSED
         maybe = f" ({'some' if unsettled else unknown} may be in the log)" if unknown or unsettled else ""
-        self._context.copy().run(warn, f"a producer gave up {counted(records)} that nobody waited for{maybe}: {why}")
+        given_up = counted(records, "record", commas=False)
+        self._context.copy().run(warn, f"a producer gave up {given_up} that nobody waited for{maybe}: {why}")
 
     def _warn_later(self) -> None:
         if self._timer is None:
@@ -185,11 +187,6 @@ class _FailedRecordCount:
         self.unknown += is_unknown(error)
         if self.cause is None and not error.message.endswith(CLOSED):
             self.cause = error
-
-
-def counted(records: int) -> str:
-    """Return "1 record", or the like."""
-    return "1 record" if records == 1 else f"{records} records"
 
 
 def warn(text: str) -> None:

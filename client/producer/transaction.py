@@ -13,7 +13,7 @@ from typing import NamedTuple, Self
 from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError, TransactionAbortedError
 from penstock.client.producer.accumulator import RecordAccumulator
-from penstock.client.producer.deliveries import counted, warn
+from penstock.client.producer.deliveries import warn
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.transaction_manager import OngoingTransaction, TransactionManager
@@ -23,6 +23,7 @@ from penstock.client.records import K, V
 from penstock.client.schemas.serdes import RecordSerializer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.wording import counted
 
 
 class ProducerTransactionDependencies(NamedTuple):
@@ -237,7 +238,7 @@ class Transaction(RecordSender[V, K]):
 def warn_of_abort(scope: OngoingTransaction, dispatcher: BatchDispatcher, why: str) -> None:
     """Warn that an open transaction is given up, if it has records."""
     if records := scope.records + dispatcher.unsettled_records():
-        warn(f"a producer aborted its open transaction with {counted(records)}: {why}")
+        warn(f"a producer aborted its open transaction with {counted(records, 'record', commas=False)}: {why}")
 
 
 # Former names, which programs may still import.

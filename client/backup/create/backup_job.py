@@ -30,7 +30,7 @@ from penstock.client.backup.create.progress import PacedLogReader
 from penstock.client.backup.create.restore_point import NoRestorePointError, RestorePointFinder
 from penstock.client.backup.create.topic_saver import PARTITIONS_AT_ONCE as PARTITIONS_AT_ONCE
 from penstock.client.backup.create.topic_saver import TopicSaver, leader_of
-from penstock.client.backup.errors import BackupError, some
+from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import (
     METADATA,
     BackupManifest,
@@ -50,6 +50,7 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.tiers.tier_location import TierLocation
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.wording import some
 from penstock.v1 import backup_service_pb2
 
 RESTORE_POINTS = 3

@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.errors import BackupError, some
+from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import TopicBackup
 from penstock.client.backup.plans.acl_text import kept_note
 from penstock.client.backup.plans.cluster_history import ClusterHistory, has_foreign_topics, history_of
@@ -35,6 +35,7 @@ from penstock.client.errors import InvalidRequestError
 from penstock.client.network.failures import UnknownCallError
 from penstock.internal.v1.metadata_pb2 import AlterAcls, MetadataCommand
 from penstock.protocol.reasons import Reason
+from penstock.protocol.wording import some
 from penstock.v1.schema_service_pb2 import ImportSchemasRequest
 
 FindSchemaIds: TypeAlias = Callable[[MetadataEntries, Collection[int]], Awaitable[Mapping[int, str]]]

@@ -14,7 +14,7 @@ from dataclasses import replace
 from google.protobuf.message import DecodeError
 
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import DamagedObjectError, ObjectError, may_be_intact, some, suppress_lost
+from penstock.client.backup.errors import DamagedObjectError, ObjectError, may_be_intact, suppress_lost
 from penstock.client.backup.formats.backup_format import (
     FOLDER,
     METADATA,
@@ -34,6 +34,7 @@ from penstock.client.backup.plans.metadata_plan import MetadataEntries
 from penstock.client.backup.plans.schema_ids import SchemaIdFinder
 from penstock.client.backup.plans.schema_plan import later_schemas, reservation
 from penstock.client.backup.tiers.tier_job import read_index
+from penstock.protocol.wording import some
 from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
 
 _EMPTY = PartitionBackup(0, 0, ())

@@ -34,7 +34,6 @@ from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, Output
 from penstock.client.cli.common.times import parse_time, place_option, time_text
 from penstock.client.cli.groups.group_text import (
     PARTITION_COLUMNS,
-    counted,
     group_document,
     groups_table,
     head_lines,
@@ -50,6 +49,7 @@ from penstock.client.cli.groups.group_text import (
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.consumer.finished import is_note
 from penstock.client.copying.gaps import is_copy
+from penstock.protocol.wording import counted
 
 ASKED_AT_ONCE = 8
 """How many groups are described in parallel."""

@@ -15,6 +15,7 @@ from penstock.client import (
 )
 from penstock.client.cli.common.output import Cell, OutputTable, error_document, printable
 from penstock.client.cli.common.times import duration_text, time_text
+from penstock.protocol.wording import counted
 
 SHORT_ID = 8
 """Length to which a member's id is shortened where it follows the client's name."""
@@ -26,11 +27,6 @@ MEMBER_COLUMNS = (
 )
 LAG_COLUMNS = ("group", "state", "topic", "partitions", "unknown", "lag", "lag_time", "held_back")
 GROUP_COLUMNS = ("group", "state", "members", "generation", "assignor", "coordinator")
-
-
-def counted(count: int, noun: str) -> str:
-    """Return a number with its noun: `1 member`, `2 members`."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 def named(member_id: str, client_id: str, instance_id: str | None = None) -> str:

@@ -16,11 +16,11 @@ from penstock.client.cli.mirror.mirror import Memory, memory_bytes, renames_opti
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
 from penstock.client.cli.mirror.status import left_out_of
 from penstock.client.cli.settings import Format, Settings, command
-from penstock.client.cli.tools.backup import count_text
 from penstock.client.mirror.check import CheckVerdict, PartitionCheck, check_partitions, pairs_of
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.target import MirrorTarget
+from penstock.protocol.wording import counted
 
 COLUMNS = ("topic", "partitions", "result", "equal_records", "differences", "behind_records")
 _WORST_LAST = tuple(map(CheckVerdict, ("equal", "behind", "late", "unchecked", "diverged", "different")))
@@ -133,9 +133,9 @@ def _summary(results: Sequence[PartitionCheck]) -> str:
     counts = Counter(one.verdict for one in results if not one.is_ok)
     if counts:
         kinds = ", ".join(f"{count:,} {verdict.value}" for verdict, count in counts.items())
-        return f"Of {count_text(len(results), 'partition')}: {kinds}."
-    records = count_text(sum(one.equal_records for one in results), "record")
-    return f"No differences in {records} of {count_text(len(results), 'partition')}."
+        return f"Of {counted(len(results), 'partition')}: {kinds}."
+    records = counted(sum(one.equal_records for one in results), "record")
+    return f"No differences in {records} of {counted(len(results), 'partition')}."
 
 
 def register(app: typer.Typer) -> None:

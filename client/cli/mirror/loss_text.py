@@ -10,8 +10,8 @@ from typing import Any
 from penstock.client.cli.common.output import Cell, OutputTable
 from penstock.client.cli.common.times import duration_text
 from penstock.client.cli.mirror.preview_text import listed
-from penstock.client.cli.tools.backup import count_text
 from penstock.client.mirror.failover import ForcedPartition, ForcedPromotion
+from penstock.protocol.wording import counted
 
 COLUMNS = ("topic", "partition", "end", "source_end", "missing")
 ALIVE_MS = 3_000
@@ -70,7 +70,7 @@ def loss_statement(result: ForcedPromotion) -> list[str]:
 def _records(result: ForcedPromotion) -> Iterator[str]:
     partitions = result.partitions
     missing_count = sum(one.missing_records for one in partitions)
-    missing_text = f"{count_text(missing_count, 'record')} more" if missing_count else "no more than is here"
+    missing_text = f"{counted(missing_count, 'record')} more" if missing_count else "no more than is here"
     yield f"Each partition lacks whatever the source has from END on. When it last answered, it had {missing_text}."
     ages = [one.complete_ms for one in partitions if one.complete_ms is not None]
     if len(ages) == len(partitions):

@@ -8,8 +8,9 @@ from penstock.client.backup.plans.state_kinds import RECORDS, TOPICS
 from penstock.client.cli.common.output import Cell, OutputTable, printable, say, show
 from penstock.client.cli.mirror.source_options import SourceOptions
 from penstock.client.cli.settings import Format, Settings
-from penstock.client.cli.tools.backup import added_lines, count_text, size_text
+from penstock.client.cli.tools.backup import added_lines, size_text
 from penstock.client.mirror.preview import MirrorPreview, TopicPreview
+from penstock.protocol.wording import counted, some
 
 COLUMNS = ("topic", "source_topic", "action", "partitions", "replicas", "records", "bytes")
 GROUPS_SHOWN = 10
@@ -43,13 +44,13 @@ def _row(topic: TopicPreview, *, exact: bool) -> tuple[Cell, ...]:
 
 def _summary(preview: MirrorPreview, source: SourceOptions) -> Iterator[str]:
     topics = preview.topics
-    partitions = count_text(sum(one.partitions for one in topics), "partition")
-    records = count_text(sum(one.records for one in topics), "record")
+    partitions = counted(sum(one.partitions for one in topics), "partition")
+    records = counted(sum(one.records for one in topics), "record")
     yield f"topics:   {len(topics):,}, with {partitions} and up to {records} to copy"
     yield f"space:    {_space_text(preview)}"
     yield f"groups:   {_groups_text(preview.groups)}"
     if (plan := preview.schemas) is not None:
-        versions = f"{count_text(plan.versions, 'version')} of {count_text(plan.subjects, 'subject')}"
+        versions = f"{counted(plan.versions, 'version')} of {counted(plan.subjects, 'subject')}"
         yield f"schemas:  {versions}, {plan.new_versions:,} of them new here"
     else:
         is_unnamed = source.is_kafka and not source.schema_registry
@@ -63,15 +64,14 @@ def _space_text(preview: MirrorPreview) -> str:
     if preview.tier_bytes:
         text += f" on the disks, and {size_text(preview.tier_bytes)} in the tier alone"
     if unknown:
-        text = "not known" if unknown == len(preview.topics) else f"{text}, and {count_text(unknown, 'topic')} more"
+        text = "not known" if unknown == len(preview.topics) else f"{text}, and {counted(unknown, 'topic')} more"
     return text + ("" if preview.free_bytes is None else f"; {size_text(preview.free_bytes)} are free here")
 
 
 def _groups_text(groups: Sequence[str] | None) -> str:
     if not groups:
         return "not copied" if groups is None else "none has offsets in these topics"
-    more = f" and {len(groups) - GROUPS_SHOWN:,} more" if len(groups) > GROUPS_SHOWN else ""
-    return ", ".join(map(printable, groups[:GROUPS_SHOWN])) + more
+    return some([*map(printable, groups)], GROUPS_SHOWN, commas=True)
 
 
 def _document(preview: MirrorPreview) -> dict[str, Any]:

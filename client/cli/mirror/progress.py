@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from penstock.client.cli.common.output import say
 from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.common.times import duration_text
-from penstock.client.cli.tools.backup import count_text, size_text
+from penstock.client.cli.tools.backup import size_text
 from penstock.client.clock import Clock
 from penstock.client.mirror.runner import MirrorRunner, TopicProgress
 from penstock.protocol.backoff import Backoff
+from penstock.protocol.wording import counted
 
 LOOK_MS = 200
 RATE_MS = 10_000
@@ -46,7 +47,7 @@ class FirstCopyMeter:
 
     def text(self) -> str:
         """Return a line for people. The time left allows for what the source gets meanwhile."""
-        parts = [f"{self.copied:,} of {count_text(self.total, 'record')}"]
+        parts = [f"{self.copied:,} of {counted(self.total, 'record')}"]
         if self._samples:
             (first_ms, first_left, first_bytes), (last_ms, left, size) = self._samples[0], self._samples[-1]
             parts.append(size_text(size))
@@ -65,19 +66,19 @@ def is_in_first_copy(topics: Sequence[TopicProgress]) -> bool:
 def following_text(topics: Sequence[TopicProgress]) -> str:
     """Return the line for a mirror whose first copy is over."""
     running = [one for one in topics if not one.stopped_partitions]
-    text = f"following {count_text(len(running), 'topic')}"
+    text = f"following {counted(len(running), 'topic')}"
     if running:
-        records = count_text(sum(one.copied_records for one in running), "record")
+        records = counted(sum(one.copied_records for one in running), "record")
         text += f" with {records}, {duration_text(max(one.behind_ms for one in running))} behind"
     stopped = len(topics) - len(running)
-    return text + (f"; {count_text(stopped, 'topic')} stopped: see `penstock mirror status`" if stopped else "")
+    return text + (f"; {counted(stopped, 'topic')} stopped: see `penstock mirror status`" if stopped else "")
 
 
 async def show_progress(runner: MirrorRunner, clock: Clock) -> None:
     """Write to standard error until it is cancelled."""
     while not runner.progress() or not runner.has_started:
         await clock.sleep_ms(LOOK_MS)
-    say(f"copying {count_text(len(runner.progress()), 'topic')}")
+    say(f"copying {counted(len(runner.progress()), 'topic')}")
     while True:
         await _show_first_copy(runner, clock)
         say(following_text(runner.progress()))

@@ -32,7 +32,6 @@ from penstock.client.cli.mirror.move_group import ClientAddresses
 from penstock.client.cli.mirror.preview_text import listed
 from penstock.client.cli.mirror.source_options import GivenSource, SourceOptions, with_source
 from penstock.client.cli.settings import Format, Settings, command
-from penstock.client.cli.tools.backup import count_text
 from penstock.client.mirror.acls import promotion_notes
 from penstock.client.mirror.errors import MirrorError, PromotionRefusedError
 from penstock.client.mirror.failover import ForcedPromotion, ForcedPromotionJob
@@ -42,6 +41,7 @@ from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TargetTopic, copies_of, missing_topics, selections_of, uncopied_topics
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.wording import counted
 
 LONGEST_QUIET_S = 3_600
 NAMES_SHOWN = 5
@@ -270,7 +270,7 @@ def _outcome_lines(
 
 def _some(names: Sequence[str], noun: str) -> str:
     if len(names) > NAMES_SHOWN:
-        return count_text(len(names), noun)
+        return counted(len(names), noun)
     return f"{noun}{'s' * (len(names) > 1)} {', '.join(names)}"
 
 

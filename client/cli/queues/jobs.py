@@ -18,7 +18,6 @@ from penstock.client.cli.common.arguments import confirm
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, say, show
 from penstock.client.cli.common.times import place_option
 from penstock.client.cli.groups.group import SHOWN_BEFORE, parse_topics
-from penstock.client.cli.groups.group_text import counted
 from penstock.client.cli.queues.lost_letters import retryable_letters
 from penstock.client.cli.queues.queue import RECORDS_MAY_GO, Name, ask_about_queues
 from penstock.client.cli.queues.queue_text import offset_document
@@ -26,6 +25,7 @@ from penstock.client.cli.settings import Format, Settings, command
 from penstock.protocol.limits import MAX_OPEN_JOBS
 from penstock.protocol.printable import command_line, printable
 from penstock.protocol.reasons import Reason
+from penstock.protocol.wording import counted
 
 
 def retry(

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from penstock.client import Admin, PenstockError, UnknownQueueError
-from penstock.client.cli.groups.group_text import counted
+from penstock.protocol.wording import counted
 
 PATIENCE_S = 5.0
 """How long the coordinator is awaited. A queue can be altered and deleted without it."""

@@ -9,9 +9,9 @@ import typer
 
 from penstock.client import Admin, PenstockError, QueueSettings
 from penstock.client.cli.common.output import say
-from penstock.client.cli.groups.group_text import counted
 from penstock.protocol.limits import MAX_LOWER_PRIORITY_PERCENT, MAX_PRIORITY, topic_name_problem
 from penstock.protocol.printable import printable
+from penstock.protocol.wording import counted
 
 _RANGE = f"from {-MAX_PRIORITY} to {MAX_PRIORITY}"
 _NUMBER = re.compile(r"[+-]?[0-9]{1,9}")

@@ -25,11 +25,11 @@ from penstock.client.admin.queues import settings_fields
 from penstock.client.cli.common.acl_text import hint
 from penstock.client.cli.common.output import Cell, OutputTable, error_document
 from penstock.client.cli.common.times import duration_text, time_text
-from penstock.client.cli.groups.group_text import counted
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.printable import command_line, printable, shell_word
 from penstock.protocol.reasons import Reason
+from penstock.protocol.wording import counted
 
 COUNT_COLUMNS = ("waiting", "taken", "put_back", "delayed", "done", "given_up", "oldest")
 QUEUE_COLUMNS = ("queue", "topics", "workers", *COUNT_COLUMNS, "note")

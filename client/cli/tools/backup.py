@@ -51,6 +51,7 @@ from penstock.client.cli.tools.backup_service import RETRY_MS as RETRY_MS
 from penstock.client.cli.tools.backup_service import repeat
 from penstock.client.cli.tools.backup_times import before_fields, before_option, time_cell
 from penstock.protocol.printable import printable
+from penstock.protocol.wording import counted
 
 MIN_EVERY_MS = 1_000
 
@@ -129,11 +130,6 @@ def size_text(size: int) -> str:
             break
         number, unit = number / 1024, larger
     return f"{number:.0f} {unit}" if unit == "B" else f"{number:.1f} {unit}"
-
-
-def count_text(count: int, noun: str) -> str:
-    """Return a number with its noun."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 # ---- `penstock backup create`, `list`, `verify` and `prune`.
@@ -238,7 +234,7 @@ def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
 def _show_created(settings: Settings, manifest: BackupManifest, progress: BackupProgress, *, is_service: bool) -> None:
     document = {**_document(manifest), "written_bytes": progress.written_bytes, "notes": progress.notes}
     document["lost"] = [one._asdict() for one in merged([*progress.lost, *progress.trimmed])]
-    written = f"{count_text(progress.written_objects, 'object')} ({size_text(progress.written_bytes)}) written"
+    written = f"{counted(progress.written_objects, 'object')} ({size_text(progress.written_bytes)}) written"
     if is_service:
         show(settings, document, f"backup {manifest.name}: {written}")
         sys.stdout.flush()
@@ -325,7 +321,7 @@ def verify(settings: Settings, place: Place, *, name: VerifiedName = None, befor
             **before_fields(search),
         }
         newest = f"damaged; the newest whole one is {intact[-1]}" if intact else "damaged; none is whole"
-        summary = f"{count_text(len(job.backups), 'backup')}, {size_text(job.read_bytes)}: " + (
+        summary = f"{counted(len(job.backups), 'backup')}, {size_text(job.read_bytes)}: " + (
             newest if damaged else "no damage"
         )
         show(settings, document, *([_damage_table(damaged)] if damaged else []), summary)
@@ -367,7 +363,7 @@ def prune(
         if surplus := prune_job.surplus_warning(plan, kept):
             say(surplus)
         verb = "would be deleted" if settings.dry_run else "deleted"
-        text = f"{count_text(len(names), 'backup')} and {count_text(objects, 'object')} {verb}"
+        text = f"{counted(len(names), 'backup')} and {counted(objects, 'object')} {verb}"
         show(settings, {"deleted": names, "objects": objects, "dry_run": settings.dry_run}, text)
         return EXIT_OK
 
@@ -524,9 +520,9 @@ def restore(  # noqa: PLR0913  the options of the command
         result = job.result
         for note in result.notes:
             say(note)
-        counts = count_text(len(result.topics), "topic")
-        counts += f", {count_text(len(result.queues), 'queue')}" if result.queues else ""
-        counts += f" and the offsets of {count_text(result.groups, 'group')}"
+        counts = counted(len(result.topics), "topic")
+        counts += f", {counted(len(result.queues), 'queue')}" if result.queues else ""
+        counts += f" and the offsets of {counted(result.groups, 'group')}"
         verb = "could be restored" if settings.dry_run else "restored"
         document = {
             "backup": manifest.name,

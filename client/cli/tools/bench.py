@@ -20,6 +20,7 @@ from penstock.client.cli.common.arguments import ACKS, COMPRESSIONS
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, Cell, OutputTable, say, show
 from penstock.client.cli.settings import Settings, command
 from penstock.client.producer.options import MAX_CLIENT_BATCH_BYTES, ProducerOptions
+from penstock.protocol.wording import counted
 
 # ---- Shows the progress and the report of a benchmark as text.
 
@@ -84,16 +85,12 @@ def write_histogram(report: BenchmarkReport, file: TextIO) -> None:
 
 def _headline(report: BenchmarkReport) -> str:
     plan = report.plan
-    where = f"{plan.topic}: {_count_text(plan.partitions, 'partition')}, {_count_text(report.replication, 'replica')}"
+    where = f"{plan.topic}: {counted(plan.partitions, 'partition')}, {counted(report.replication, 'replica')}"
     if report.verb == "consume":
         return f"consume, {report.form}, {where}"
     pace = "as fast as possible" if plan.rate is None else f"{plan.rate:,g} records/s"
-    load = f"{_count_text(plan.producers, 'producer')}, {plan.record_bytes:,} B records, {pace}"
+    load = f"{counted(plan.producers, 'producer')}, {plan.record_bytes:,} B records, {pace}"
     return f"{report.verb}, {where}; acks {plan.options.get('acks', 'all')}; {load}"
-
-
-def _count_text(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 def _rows(report: BenchmarkReport) -> list[tuple[Cell, ...]]:

@@ -42,6 +42,7 @@ from penstock.client.cli.topics.deletions import DeletionEstimate, DeletionWarni
 from penstock.client.cli.topics.readers import AffectedReaders, RecordDeletion, affected_by
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.printable import printable
+from penstock.protocol.wording import counted
 
 if TYPE_CHECKING:
     from penstock.client.cli.topics.keys import KeyRemappingWarning
@@ -69,7 +70,7 @@ class MissingReplicas:
 
     def line(self) -> str:
         """Return the missing replicas as a line of text."""
-        node, count = f"node {self.node_id}", _count(len(self.partitions))
+        node, count = f"node {self.node_id}", counted(len(self.partitions), "partition", commas=False)
         if self.down:
             return f"{node} is down: {count} will have a replica there as soon as it is back"
         if self.cause == "full":
@@ -80,7 +81,7 @@ class MissingReplicas:
             return f"{node} is not in sync with {count}; `penstock cluster health` says why"
         waiting = self.without_leader
         more = f", and {waiting} more {'has' if waiting == 1 else 'have'} no leader" if waiting else ""
-        behind = _count(len(self.partitions) - waiting)
+        behind = counted(len(self.partitions) - waiting, "partition", commas=False)
         return f"{node} runs, but is behind in {behind}{more}; if that lasts, `penstock cluster health` says why"
 
 
@@ -110,10 +111,6 @@ def _cause(broker: BrokerDescription, *, has_leader: bool) -> Cause:
     if broker.store_state == "full":
         return "full"
     return "catching-up" if has_leader else "no-leader"
-
-
-def _count(partitions: int) -> str:
-    return f"{partitions} partition{'s' * (partitions != 1)}"
 
 
 def _behind(topic: TopicDescription) -> dict[int, list[PartitionDescription]]:

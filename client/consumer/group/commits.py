@@ -29,6 +29,7 @@ from penstock.client.records import TopicPartition
 from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.wording import some
 from penstock.v1 import group_service_pb2 as pb
 
 ATTEMPT_TIMEOUT_MS = 5_000
@@ -265,8 +266,7 @@ def _given_up(last_error: PenstockError | None, timeout_ms: int, *, unknown: boo
 
 def names(partitions: Iterable[TopicPartition]) -> str:
     """Name the first few partitions, for messages."""
-    labels = [f"{topic}-{index}" for topic, index in partitions]
-    return ", ".join(labels[:5]) + (f" and {len(labels) - 5} more" if len(labels) > 5 else "")
+    return some([f"{topic}-{index}" for topic, index in partitions])
 
 
 def raise_first(errors: Mapping[TopicPartition, PenstockError]) -> None:

@@ -11,6 +11,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.topics import setting_values
 from penstock.node.cluster.flapping_log import NodeEvent
 from penstock.protocol.mirror_setting import MirrorSetting
+from penstock.protocol.wording import counted
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.raft.metadata.mirrors import describe_source
 from penstock.raft.metadata.records import config_of
@@ -85,7 +86,8 @@ def _of_topics(command: pb.MetadataCommand, before: MetadataImage) -> str | None
                 else ""
             )
             source += f", as a mirror of {describe_source(creation.config.mirror)}" if creation.config.mirror else ""
-            return f"topic {creation.name!r} was created with {_counted(len(creation.partitions), 'partition')}{source}"
+            partitions = counted(len(creation.partitions), "partition", commas=False)
+            return f"topic {creation.name!r} was created with {partitions}{source}"
         case "add_partitions":
             more = command.add_partitions
             total = more.present_partitions + len(more.partitions)
@@ -180,7 +182,3 @@ def _named(changes: Sequence[_PartitionReference], image: MetadataImage) -> str:
 def _name(image: MetadataImage, topic_id: bytes) -> str:
     topic = image.topics.get(topic_id)
     return topic_id.hex() if topic is None else repr(topic.name)
-
-
-def _counted(count: int, word: str) -> str:
-    return f"{count} {word}{'s' * (count != 1)}"

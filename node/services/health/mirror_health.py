@@ -11,6 +11,7 @@ from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.guard.access.service_logins import MAY_REFUSE_MIRROR, REFUSES_MIRROR
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.printable import printable
+from penstock.protocol.wording import some
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import mirrored_topics
 from penstock.v1 import mirror_service_pb2 as pb
@@ -69,8 +70,7 @@ class MirrorHealthMonitor:
 
 
 def _condition(status: int, topics: Sequence[pb.MirroredTopic]) -> HealthCondition:
-    more = len(topics) - NAMED_TOPICS
-    named = ", ".join(repr(one.name) for one in topics[:NAMED_TOPICS]) + (f" and {more} more" if more > 0 else "")
+    named = some([repr(one.name) for one in topics], NAMED_TOPICS)
     if status == pb.MIRROR_STATUS_NOT_RUNNING:
         causes = (one.problem for one in topics if one.problem.startswith((REFUSES_MIRROR, MAY_REFUSE_MIRROR)))
         cause = printable(next(causes, ""))

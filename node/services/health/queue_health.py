@@ -19,6 +19,7 @@ from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
+from penstock.protocol.wording import counted
 
 PATIENCE_MS = 20_000
 """How long a condition must last, besides the time in which a silent node is fenced. It covers an election, and the
@@ -96,7 +97,8 @@ class QueueHealthMonitor:
             for queue in queues:
                 conditions += self._of_vanished(queue, is_loaded=core not in self._former.cores)
                 if dead := queue.letter_counts.by_partition.total():
-                    conditions.append(_about(queue, "JOBS_GIVEN_UP", f"has given up {_counted(dead, 'job')}"))
+                    jobs = counted(dead, "job", commas=False)
+                    conditions.append(_about(queue, "JOBS_GIVEN_UP", f"has given up {jobs}"))
                 if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
                     conditions += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
                     # Each warning is a reason and a text.
@@ -127,7 +129,7 @@ class QueueHealthMonitor:
     def _of_letters(self, queue: Queue) -> Iterator[HealthCondition]:
         error = queue.dead_letter_error
         if error is not None and self._has_lasted((queue, "letters")):
-            text = f"cannot write {_counted(queue.context.dying, 'dead letter')}: {error.message}"
+            text = f"cannot write {counted(queue.context.dying, 'dead letter', commas=False)}: {error.message}"
             yield _about(queue, "DEAD_LETTERS_REFUSED", text)
 
     def _of_reads(self, queue: Queue) -> Iterator[HealthCondition]:
@@ -159,7 +161,7 @@ class QueueHealthMonitor:
             seen = _Vanished(total, recent, seen.risen_ms)
         self._present.vanished[queue] = seen
         if seen.recent:
-            text = f"has lost {_counted(seen.recent, 'unsettled job')} to retention, a trim or compaction"
+            text = f"has lost {counted(seen.recent, 'unsettled job', commas=False)} to retention, a trim or compaction"
             yield _about(queue, "JOBS_VANISHED", text)
 
     def _limited(self, conditions: Sequence[HealthCondition]) -> Iterator[HealthCondition]:
@@ -183,7 +185,3 @@ def _cannot_write(queues: Sequence[Queue], error: PenstockError) -> HealthCondit
     first = min(queues, key=lambda queue: queue.info.name)
     text = f"and {len(queues) - 1} more of its coordinator stand" if len(queues) > 1 else "stands"
     return _about(first, "QUEUE_CANNOT_WRITE", f"{text} still: {error.message}")._replace(is_problem=True)
-
-
-def _counted(count: int, thing: str) -> str:
-    return f"{count} {thing}{'s' * (count != 1)}"

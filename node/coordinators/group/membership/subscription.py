@@ -17,6 +17,7 @@ from penstock.protocol.dead_letter_rules import origin_topic
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_GROUP_PARTITIONS, MAX_PATTERN, MAX_SUBSCRIBED_TOPICS, topic_name_problem
 from penstock.protocol.reasons import Reason
+from penstock.protocol.wording import some
 from penstock.raft.metadata.image import TopicInfo
 
 PATTERN_BYTES = 128 << 10
@@ -181,7 +182,7 @@ def missing_topic(
     missing = [name for name in wanted.topics if name not in catalog.ids and name not in known]
     if not missing:
         return None
-    text = ", ".join(repr(name) for name in missing[:5]) + (f" and {len(missing) - 5} more" if missing[5:] else "")
+    text = some([*map(repr, missing)])
     return PenstockError(Reason.UNKNOWN_TOPIC, f"no topic has the name {text}", {"topic": missing[0]})
 
 
