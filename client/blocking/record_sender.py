@@ -27,7 +27,7 @@ from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter, NoLingerCallback
 from penstock.client.producer.futures import FailedFuture
 from penstock.client.producer.options import OnDelivery
-from penstock.client.producer.record_sender import ending
+from penstock.client.producer.record_sender import send_traced
 from penstock.client.producer.record_types import (
     DEFERRING,
     check_record,
@@ -337,22 +337,14 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
     def _hand_over_traced(
         self, tracing: RecordTracer, hand_over: Callable[..., None], record: UncheckedRecord, *, wait: bool
     ) -> None:
-        """Hand over a record within a span. See penstock.client.producer.record_sender."""
+        """Hand over a record within a span."""
         topic, value, key, headers, stamp, partition, request_id, waiter = record
-        check_record(topic, None, None, headers)
-        span, headers = tracing.begin_sending(topic, headers)
-        traced_waiter = ending(tracing, span, waiter) if callable(waiter) else None
-        if type(waiter) is NoLingerCallback and traced_waiter is not None:
-            traced_waiter = NoLingerCallback(traced_waiter)
-        try:
-            hand_over((topic, value, key, headers, stamp, partition, request_id, traced_waiter), wait=wait)
-        except BufferFullError:
-            raise
-        except Exception as error:
-            tracing.end_sending(span, None, error)
-            raise
-        if traced_waiter is None:
-            tracing.end_sending(span, None, None)
+
+        def send(topic: str, value: object, *, headers: Headers, on_delivery: Any) -> None:
+            traced = NoLingerCallback(on_delivery) if type(waiter) is NoLingerCallback else on_delivery
+            hand_over((topic, value, key, headers, stamp, partition, request_id, traced), wait=wait)
+
+        send_traced(tracing, send, topic, value, headers=headers, on_delivery=waiter if callable(waiter) else None)
 
     def _register(self, writing: RecordSerializer, topic: str, *, wait: bool) -> None:
         """Wait until the ids of a topic's schemas are known, or could not be found."""

@@ -308,15 +308,22 @@ def send_traced(
     on_delivery: Any = None,
     **fields: Any,
 ) -> None:
-    """Call `send`, which is `Producer.send_nowait`, within a span. With `on_delivery`, the span lasts until delivery.
+    """Call `send` within a span, for both producers. With `on_delivery`, the span lasts until delivery.
 
-    If the buffer is full, the span is never ended, and so never exported. The next attempt gets a new span.
+    `send` is called like `Producer.send_nowait`. If the buffer is full, the span is never ended, and so never exported.
+    The next attempt gets a new span.
     """
-    check_record(topic, None, None, headers)
+    if type(topic) is not str or type(headers) is not tuple or headers:
+        check_record(topic, None, None, headers)
     check_callback("on_delivery", on_delivery)
     span, headers = tracing.begin_sending(topic, headers)
+
+    def settle(delivery: Delivery | None, error: PenstockError | None) -> object:
+        tracing.end_sending(span, delivery, error)
+        return on_delivery(delivery, error)  # the result shows whether it has run
+
     is_future = isinstance(on_delivery, asyncio.Future)
-    waiter = on_delivery if is_future or not callable(on_delivery) else ending(tracing, span, on_delivery)
+    waiter = on_delivery if is_future or not callable(on_delivery) else settle
     try:
         send(topic, value, headers=headers, on_delivery=waiter, **fields)
     except BufferFullError:
@@ -328,16 +335,6 @@ def send_traced(
         on_delivery.add_done_callback(ClientCallback(_settled, tracing, span))
     elif not callable(on_delivery):
         tracing.end_sending(span, None, None)
-
-
-def ending(tracing: RecordTracer, span: "Span", on_delivery: OnDelivery) -> OnDelivery:
-    """Return a callback that ends the span first."""
-
-    def settle(delivery: Delivery | None, error: PenstockError | None) -> object:
-        tracing.end_sending(span, delivery, error)
-        return on_delivery(delivery, error)  # the result shows whether it has run
-
-    return settle
 
 
 def _settled(tracing: RecordTracer, span: "Span", future: "asyncio.Future[Delivery]") -> None:
