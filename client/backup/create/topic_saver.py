@@ -3,9 +3,9 @@
 It keeps what earlier attempts have saved and lost. `log_saver` saves each single log.
 """
 
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.leaders import BackupLeaders, has_retention, is_compacted
@@ -24,6 +24,24 @@ from penstock.protocol.topic_settings import TIER_SETTINGS
 
 PARTITIONS_AT_ONCE = 4
 """How many partitions are saved concurrently. Each holds one segment in memory."""
+
+
+class _Urgency(NamedTuple):
+    """The reasons to save a log early, the strongest first. Logs are sorted by these fields, in this order.
+
+    A lease holds compaction back, but not deletion. So the records that the restore point needs come first where
+    deletion may take them.
+    """
+
+    loses_needed_records: bool
+    """Its records are deleted once they are finished, or its topic has lost needed ones since a lost attempt."""
+    is_needed_and_shrinking: bool
+    is_needed_and_not_compacted: bool
+    """A compacted log has a lease, and is read from its start, which takes longer."""
+    is_needed_and_deletable: bool
+    is_shrinking: bool
+    """Deletion has taken records of its topic since a lost attempt, needed or not."""
+    is_compacted: bool
 
 
 class TopicSaver:
@@ -63,9 +81,7 @@ class TopicSaver:
         self._progress.total_records = self._progress.read_records + unread
         deleted = set[bytes]()
         self._leaders.session.metadata.want(topic.name for topic in found.topics)
-        overtaken = self._passed(found, lambda attempt: attempt.needed)
-        moved = self._passed(found, lambda attempt: {log: at.log_start for log, at in attempt.found.ends.items()})
-        extents.sort(key=lambda one: self._urgency(one, overtaken, moved), reverse=True)
+        extents = self._most_urgent_first(extents, found)
         await for_each(extents, lambda one: self._save_unless_deleted(one, deleted), PARTITIONS_AT_ONCE)
         extents = [one for one in extents if one.log not in self._attempt.carried]
         await self._save_newly_compacted([one for one in extents if not is_compacted(one.topic)], deleted)
@@ -76,26 +92,31 @@ class TopicSaver:
             await self._leaders.refresh_to_latest()  # a mirror may have been promoted before its last end was read
         return tuple(self._topic_backup(topic) for topic in found.topics if topic.topic_id not in deleted)
 
-    def _passed(self, found: BackupEnds, offsets_of: Callable[[BackupAttempt], Mapping[LogId, int]]) -> set[bytes]:
+    def _most_urgent_first(self, extents: Sequence[PartitionRange], found: BackupEnds) -> list[PartitionRange]:
+        overtaken = self._topics_deleted_past(found, lambda attempt: attempt.needed)
+        shrinking = self._topics_deleted_past(
+            found, lambda attempt: {log: at.log_start for log, at in attempt.found.ends.items()}
+        )
+
+        def urgency(extent: PartitionRange) -> _Urgency:
+            topic, is_needed = extent.topic, extent.log in self._attempt.needed
+            return _Urgency(
+                loses_needed_records=topic.config.finished_retention_ms is not None or topic.topic_id in overtaken,
+                is_needed_and_shrinking=is_needed and topic.topic_id in shrinking,
+                is_needed_and_not_compacted=is_needed and not is_compacted(topic),
+                is_needed_and_deletable=is_needed and "delete" in topic.config.cleanup_policy,
+                is_shrinking=topic.topic_id in shrinking,
+                is_compacted=is_compacted(topic),
+            )
+
+        return sorted(extents, key=urgency, reverse=True)
+
+    def _topics_deleted_past(
+        self, found: BackupEnds, offsets_of: Callable[[BackupAttempt], Mapping[LogId, int]]
+    ) -> set[bytes]:
         """Return the topics in which a log now starts above an offset of a lost attempt, read by that or not."""
         offsets = (one for attempt in self._attempts[:-1] for one in offsets_of(attempt).items())
         return {log.topic_id for log, offset in offsets if log in found.ends and found.ends[log].log_start > offset}
-
-    def _urgency(self, extent: PartitionRange, overtaken: Set[bytes], moved: Set[bytes]) -> tuple[bool, ...]:
-        """Rank a log. A lease holds compaction back, but not deletion, so needed records that may go come first.
-
-        Since a lost attempt, deletion has taken needed records of the `overtaken` topics, and any of the `moved` ones.
-        """
-        config, topic_id = extent.topic.config, extent.topic.topic_id
-        is_needed, is_leased = extent.log in self._attempt.needed, is_compacted(extent.topic)
-        return (
-            config.finished_retention_ms is not None or topic_id in overtaken,
-            is_needed and topic_id in moved,
-            is_needed and not is_leased,  # a compacted log is read from its start, which takes longer
-            is_needed and "delete" in config.cleanup_policy,
-            topic_id in moved,
-            is_leased,
-        )
 
     async def _save_newly_compacted(self, extents: Sequence[PartitionRange], deleted: set[bytes]) -> None:
         """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""

@@ -1,7 +1,6 @@
 """Reads one backup for a restore: checks that it is complete, and returns its batches or what is left of them.
 
-A service may prune the backup meanwhile if the restore cannot write a hold. Logs that are not compacted only grow, so
-the same records are then read from the latest backup (rule 116 in docs/internals/replication-rules/tiers.md).
+`pruning_follower` finds the records of a backup that is pruned meanwhile.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
@@ -21,9 +20,7 @@ from penstock.client.backup.formats.backup_format import (
     BackupManifest,
     BackupSegment,
     LostOffsets,
-    OffsetGap,
     QueueBackup,
-    empty_batches,
     gaps,
     lost_in,
     merged,
@@ -40,6 +37,7 @@ from penstock.client.backup.plans.metadata_plan import MetadataEntries
 from penstock.client.backup.plans.queue_plan import state_at_start
 from penstock.client.backup.plans.restore_plan import PartitionToRestore, TopicToRestore, logs_of
 from penstock.client.backup.plans.schema_ids import SchemaIdFinder
+from penstock.client.backup.restore.pruning_follower import PruningFollower
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1.backup_service_pb2 import RestoreMetadataRequest
@@ -65,14 +63,16 @@ class BackupReader:
         self._on_skipped: Callable[[str], Awaitable[None]] | None = None
         self.lacks_metadata = False
         self.lost_queues: dict[str, None] = {}
-        self.deleted: dict[tuple[str, int], int] = {}
-        """The later start of each log whose first records were deleted from the location while it was read."""
         self._repository = place
         self._manifest = manifest
         self._skips_damaged = skips_damaged
         self._logs = SavedLogs(manifest, None, IndexReader(place))
-        self._latest: SavedLogs | None = None
-        """The backup that has the records, if this one was pruned."""
+        self._follower = PruningFollower(place, manifest, self._logs.indexes)
+
+    @property
+    def deleted(self) -> dict[tuple[str, int], int]:
+        """The later start of each log whose first records were deleted from the location while it was read."""
+        return self._follower.deleted
 
     async def open(self) -> None:
         """Read the catalog, if the backup has one. Without it no record can be found, so that is never skipped."""
@@ -104,8 +104,9 @@ class BackupReader:
             for segment in segments:
                 error = problems.get(segment.path) or found.get(segment.path)
                 error = await self._index_problem(segment) if segment.is_index else error
-                # The refusal names only the first ones.
-                if error and (self._skips_damaged or len(damaged) <= NAMED) and not await self._is_pruned():
+                if not error or (len(damaged) > NAMED and not self._skips_damaged):  # a refusal names only the first
+                    continue
+                if not await self._follower.switch_if_pruned(None):
                     damaged.append(error)
                     await self._note_skipped(error)
                     self._note(await self._lost(log, segment))
@@ -203,7 +204,7 @@ class BackupReader:
         """
         async with aclosing(self._segments(log, reads_from)) as segments:
             async for segment in segments:
-                if segment.listed.end <= log_end and self._latest is None:
+                if segment.listed.end <= log_end and self._follower.successor is None:
                     await self._batches(log, segment, segment.listed.start)
                 while log_end < segment.listed.end:
                     batches = [one for one in await self._batches(log, segment, log_end) if one.last_offset >= log_end]
@@ -219,76 +220,56 @@ class BackupReader:
         return await self._batches(log, StoredSegment(segment), log_end)
 
     async def _batches(self, log: PartitionToRestore, segment: StoredSegment, log_end: int) -> Sequence[StoredBatch]:
-        """Lost offsets get batches without records, so that later records keep their offsets."""
+        """Read a segment from this backup, or else from the first of its successors that is not pruned in turn."""
         while True:
-            stored, source = segment, self._latest
-            with suppress(DamagedObjectError):
-                if source is not None:  # most objects stay when a backup is pruned
-                    return await segment.read(self._repository)
-            if source is not None:
-                stored = await self._in_later(source, log, segment, log_end)
-            try:
-                return await self._read(log, stored, log_end)
-            except DamagedObjectError as error:
-                if await self._is_pruned(source):
-                    continue
-                lost = await self._lost(log, stored)
-                if not self._skips_damaged:
-                    raise self._damaged(error, lost) from error
-                await self._note_skipped(error)
-                self._note(lost)
-                batches = without_gaps(stored.listed, await stored.whole_batches(self._repository), log_end)
-                return batches if stored is segment else _up_to(batches, log.saved.stable.end)
-
-    async def _read(self, log: PartitionToRestore, segment: StoredSegment, log_end: int) -> Sequence[StoredBatch]:
-        if self._latest is None:
-            return await segment.read(self._repository)
-        if segment.listed.start > log_end:
-            return _up_to([*empty_batches(OffsetGap(log_end, segment.listed.start))], log.saved.stable.end)
-        return _up_to(await segment.read(self._repository), log.saved.stable.end)
-
-    # ---- a backup that is pruned meanwhile
-
-    async def _is_pruned(self, source: SavedLogs | None = None) -> bool:
-        """Return whether this backup, or a later `source`, is gone. Then the latest one takes its place."""
-        if self._latest is not source:
-            return True
-        name = self._manifest.name if source is None else source.manifest.name
-        if not self._manifest.catalog or await self._repository.has_backup(name):
-            return False
-        while True:
-            latest = await self._repository.find(None)
-            try:
-                self._latest = await SavedLogs.open(latest, self._logs.indexes)
-            except DamagedObjectError:
-                if latest.name in await self._repository.names():
-                    raise
+            if (successor := self._follower.successor) is None:
+                batches = await self._own_batches(log, segment, log_end)
             else:
-                return True
+                batches = await self._later_batches(successor, log, segment, log_end)
+            if batches is not None:
+                return batches
 
-    async def _in_later(
-        self, later: SavedLogs, log: PartitionToRestore, segment: StoredSegment, offset: int
-    ) -> StoredSegment:
-        """Return the segment of a later backup that has an offset of a pruned one, or else the first after it."""
-        saved, last = later.partitions.get((log.topic_id, log.partition)), segment.listed.end - 1
-        is_same = (
-            saved is not None and bool(self.row(log).entries) and last < min(log.saved.stable.end, saved.stable.end)
-        )
-        if saved is not None and is_same and last >= saved.log_start:
-            found = await _first(later.segments(log.topic_id, log.partition, saved, last))
-            is_same = found is not None and (found.is_index or found.listed.leader_epoch == segment.listed.leader_epoch)
-        if saved is None or not is_same:
-            text = (
-                f"backup {self._manifest.name} was pruned meanwhile, and later ones have other records of {log.topic}"
-            )
-            raise BackupError(f"{text}. Delete the topics, and restore the last backup of a day that --keep-days keeps")
-        found = await _first(later.segments(log.topic_id, log.partition, saved, offset))
-        found = found or StoredSegment(BackupSegment("", saved.end, saved.end, 0, 0))
-        if found.listed.start > offset:
-            self.deleted[log.topic, log.partition] = min(saved.log_start, log.saved.stable.end)
-        return found
+    async def _own_batches(
+        self, log: PartitionToRestore, segment: StoredSegment, log_end: int
+    ) -> Sequence[StoredBatch] | None:
+        """Read a segment of this backup. If that was pruned, switch to its successor and return None."""
+        try:
+            return await segment.read(self._repository)
+        except DamagedObjectError as error:
+            if await self._follower.switch_if_pruned(None):
+                return None
+            return await self._salvage(log, segment, log_end, error)
+
+    async def _later_batches(
+        self, successor: SavedLogs, log: PartitionToRestore, segment: StoredSegment, log_end: int
+    ) -> Sequence[StoredBatch] | None:
+        """Read the same offsets from a successor. If that was pruned too, switch to the next one and return None."""
+        with suppress(DamagedObjectError):  # most objects stay when a backup is pruned
+            return await segment.read(self._repository)
+        substitute = await self._follower.find_substitute(successor, log, self.row(log), segment, log_end)
+        try:
+            batches = await self._follower.read_substitute(substitute, log_end)
+        except DamagedObjectError as error:
+            if await self._follower.switch_if_pruned(successor):
+                return None
+            batches = await self._salvage(log, substitute, log_end, error)
+        return _up_to(batches, log.saved.stable.end)
 
     # ---- damage
+
+    async def _salvage(
+        self, log: PartitionToRestore, segment: StoredSegment, log_end: int, error: DamagedObjectError
+    ) -> Sequence[StoredBatch]:
+        """Return what is left of a damaged segment, if damage may be skipped.
+
+        Lost offsets get batches without records, so that later records keep their offsets.
+        """
+        lost = await self._lost(log, segment)
+        if not self._skips_damaged:
+            raise self._damaged(error, lost) from error
+        await self._note_skipped(error)
+        self._note(lost)
+        return without_gaps(segment.listed, await segment.whole_batches(self._repository), log_end)
 
     async def _lost(self, log: PartitionToRestore, segment: StoredSegment) -> list[LostOffsets]:
         offset_gaps = gaps(segment.listed, await segment.whole_batches(self._repository))
@@ -322,11 +303,6 @@ class BackupReader:
             text += ". The object may be intact, so run this again once the store returns it"
             return BackupError(f"{text}. Only if it never will, --skip-damaged restores the rest")
         return BackupError(f"{text}. `penstock backup verify` lists all damage, --skip-damaged restores the rest")
-
-
-async def _first(segments: AsyncGenerator[StoredSegment]) -> StoredSegment | None:
-    async with aclosing(segments):
-        return await anext(segments, None)
 
 
 def _up_to(batches: Sequence[StoredBatch], end: int) -> list[StoredBatch]:

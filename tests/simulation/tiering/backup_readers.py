@@ -119,7 +119,9 @@ class BackupCopier(LocationReader):
             if not self._is_explained(str(error)) and not ((is_deleted or is_freed) and self._is_pruned(manifest.name)):
                 self._breach(f"it cannot read {manifest.name}: {error}")
             return
-        self._world.checks.count("copies of a backup" if reader._latest is None else "copies from a later backup")
+        self._world.checks.count(
+            "copies of a backup" if reader._follower.successor is None else "copies from a later backup"
+        )
 
     async def _read_log(self, reader, log, saved):
         place, first = (log.topic, log.partition), reader.first_offset(log)

@@ -8,7 +8,7 @@ from penstock.client.backup.create.prune_job import PruneJob
 from penstock.client.backup.create.topic_saver import TopicSaver
 from penstock.client.backup.locations.repository import BackupRepository
 from penstock.client.backup.restore import backup_reader
-from penstock.client.backup.restore.backup_reader import BackupReader
+from penstock.client.backup.restore.pruning_follower import PruningFollower
 from penstock.client.backup.restore.verify_job import VerifyJob
 from penstock.client.backup.tiers.catalog_writer import CatalogWriter
 from penstock.client.backup.tiers.inspection import TierInspection
@@ -142,7 +142,7 @@ MUTANTS = [
         "a restore without a hold fails when its backup is pruned",
         "trims",
         "BackupCopier",
-        (BackupReader, "_is_pruned", _no),
+        (PruningFollower, "switch_if_pruned", _no),
     ),
     _in_scene(
         116,

@@ -11,7 +11,7 @@ import penstock.v1
 from penstock.node.schemas.format import ReferencedSchema, SchemaParseError
 from penstock.node.schemas.protobuf import ProtobufFormat
 from penstock.node.schemas.protobuf.compiler import CONFLUENT, ProtoCompiler
-from penstock.node.schemas.protobuf.format import drop_default_json_names
+from penstock.node.schemas.protobuf.normal_form import drop_default_json_names
 
 pytestmark = pytest.mark.long
 
