@@ -170,25 +170,25 @@ class SwitchJudge:
 
     def _password_notes(self) -> Iterator[str]:
         if self._own_passwords:
-            yield f"these have a password that was set here, and may not be the source's: {_names(self._own_passwords)}"
+            yield f"these have a password that was set here, and may not be the source's: {_few(self._own_passwords)}"
             removal = command_line("penstock user alter", self._own_passwords[0], options="--no-password")
             yield f"remove each here, and a mirror with --users brings the source's: `{removal}`"
         if self._old_passwords:
-            yield f"these have a copied password, which the source may have changed since: {_names(self._old_passwords)}"
+            yield f"these have a copied password, which the source may have changed since: {_few(self._old_passwords)}"
         if (self._own_passwords or self._old_passwords) and self._scope.follows_users is False and not self._needs_copy:
             yield _ADD_USERS
 
     def _doubts(self) -> Iterator[str]:
         if self._set_apart:
-            yield f"administrators and the mirror's users have other logins or rights here: {_names(self._set_apart)}"
+            yield f"administrators and the mirror's users have other logins or rights here: {_few(self._set_apart)}"
         if self._only_here:
-            yield f"these have a token or password here, and none at the source: {_names(self._only_here)}"
+            yield f"these have a token or password here, and none at the source: {_few(self._only_here)}"
         if self._gains:
-            yield f"these may do more to mirrored topics here than at the source: {_names(self._gains)}"
+            yield f"these may do more to mirrored topics here than at the source: {_few(self._gains)}"
         if self._without_logins:
             yield (
                 "these have rights, but no token or password at either site. They were deleted, or log in by "
-                f"certificate or identity provider, which is not compared: {_names(self._without_logins)}"
+                f"certificate or identity provider, which is not compared: {_few(self._without_logins)}"
             )
 
 
@@ -216,7 +216,7 @@ def _right_text(right: LackedRight) -> str:
     )
 
 
-def _names(users: Sequence[str]) -> str:
+def _few(users: Sequence[str]) -> str:
     return some([*map(_short, users)], NAMED, commas=True)
 
 

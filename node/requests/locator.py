@@ -113,10 +113,10 @@ class PartitionLocator:
 
     async def leads(self, topic_id: bytes) -> None:
         """Return when this node leads all partitions of a topic that the metadata makes it lead."""
-        # The replicas have no event for this, and it is rare.
         backoff = Backoff(initial_ms=FIRST_POLL_MS, max_ms=LONGEST_POLL_MS)
         while any(self._is_becoming_leader(topic_id, info) for info in self._partitions_of(topic_id)):
-            await asyncio.sleep(backoff.next_s())
+            pause_s = backoff.next_s()  # the replicas have no event for this, and it is rare
+            await asyncio.sleep(pause_s)
 
     def _partitions_of(self, topic_id: bytes) -> Sequence[PartitionInfo]:
         topic = self.image.topics.get(topic_id)
