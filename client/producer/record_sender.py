@@ -32,6 +32,7 @@ from penstock.client.producer.record_types import (
     check_callback,
     check_record,
     fixed_fields,
+    is_plain,
     never_runs,
     wrong_type,
 )
@@ -313,7 +314,7 @@ def send_traced(
     `send` is called like `Producer.send_nowait`. If the buffer is full, the span is never ended, and so never exported.
     The next attempt gets a new span.
     """
-    if type(topic) is not str or type(headers) is not tuple or headers:
+    if not is_plain(topic, None, None, headers, None):  # this saves two calls for the usual record
         check_record(topic, None, None, headers)
     check_callback("on_delivery", on_delivery)
     span, headers = tracing.begin_sending(topic, headers)

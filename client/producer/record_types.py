@@ -67,7 +67,7 @@ def wrong_type(
     topic: object, value: object, key: object = None, headers: object = (), partition: object = None
 ) -> WrongTypeError | None:
     """Make the error of the first field that has the wrong type, or return None if all types are right."""
-    if _is_plain(topic, value, key, headers, partition):
+    if is_plain(topic, value, key, headers, partition):
         return None
     problem = next(_problems(topic, value, key, headers, partition), None)
     return None if problem is None else WrongTypeError(Reason.INVALID_ARGUMENT, problem)
@@ -97,7 +97,7 @@ def refusal_of(error: Exception) -> PenstockError:
     return InvalidRequestError(Reason.INVALID_ARGUMENT, f"the record cannot be sent: {error!r}")
 
 
-def _is_plain(topic: object, value: object, key: object, headers: object, partition: object) -> bool:
+def is_plain(topic: object, value: object, key: object, headers: object, partition: object) -> bool:
     """Return whether all fields have their usual types. This is several times as fast as a search for problems."""
     if type(headers) is not list and type(headers) is not tuple:
         return False

@@ -20,7 +20,7 @@ from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import NAMED as NAMED
-from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact, some
+from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact
 from penstock.client.backup.formats.backup_format import (
     MAX_EARLIER,
     BackupManifest,
@@ -75,6 +75,7 @@ from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
+from penstock.protocol.wording import some
 
 GROUPS_AT_ONCE = 16
 
