@@ -13,7 +13,8 @@ from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.list_offsets import ATTEMPT_TIMEOUT_MS, refresh_leaders
-from penstock.client.network.retry import Backoff, CallRetryPolicy
+from penstock.client.network.retry import CallRetryPolicy
+from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_LOG_END_QUERIES
 from penstock.protocol.reasons import Reason

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.calls.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact, some
+from penstock.client.backup.errors import BackupError, ObjectError, may_be_intact
 from penstock.client.backup.formats.backup_format import (
     MAX_EARLIER,
     BackupManifest,
@@ -75,6 +75,7 @@ from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topology import ClusterTopology
+from penstock.protocol.wording import some
 from penstock.v1.group_service_pb2 import SingleRun
 
 GROUPS_AT_ONCE = 16
