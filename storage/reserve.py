@@ -1,4 +1,4 @@
-"""Which appends a full store takes from its reserve, so that programs can work off what it holds (ADR 111). Pure."""
+"""Which appends a full store takes from its reserve, so that programs can work off what it holds (ADR 18). Pure."""
 
 from dataclasses import dataclass
 

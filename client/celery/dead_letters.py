@@ -1,4 +1,4 @@
-"""Reads the dead letters of a worker's queues, so that `failures` can report them. See ADR 115.
+"""Reads the dead letters of a worker's queues, so that `failures` can report them. See ADR 103.
 
 The workers of a prefix are one consumer group, so one of them gets each letter. Invariant: an offset is committed only
 after the letters before it are reported. Never changes a queue or a letter, and never makes a worker wait to stop.

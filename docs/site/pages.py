@@ -16,7 +16,6 @@ FRONT_PAGE = Path("docs/README.md")
 API = Path("docs/reference/python.md")
 INTERNALS = Path("docs/internals")
 """The pages for contributors. The search leaves them out."""
-DECISIONS = INTERNALS / "adr"
 PICTURES = {".png", ".svg"}
 _CODE_OR_LINK = re.compile(r"^ *(`{3,}).*?^ *\1|`[^`\n]+`|\]\((?![a-z]+:)(?P<path>[^)#\s]+)", re.MULTILINE | re.DOTALL)
 _DIAGRAM = re.compile(r"^```mermaid\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -89,8 +88,6 @@ class Sources:
         """Return a list of a folder's files."""
         files = sorted(file.relative_to(self._root) for file in (self._root / path).iterdir() if file.is_file())
         places = {file.name: self._add(file) for file in files if not _LEFT_OUT.search(file.name)}
-        if path == DECISIONS:
-            return f"{_NOT_SEARCHED}# Decisions\n{_toctree(places.values(), ':maxdepth: 1')}"
         links = "".join(f"- [`{name}`]({os.path.relpath(one, _place(path).parent)})\n" for name, one in places.items())
         return f"{_NOT_LISTED}# `{path}/`\n\n{links}"
 

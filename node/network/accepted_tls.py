@@ -2,7 +2,7 @@
 
 The event loop's TLS allocates 256 KiB for each connection, and OpenSSL's buffers grow to the largest read and write and
 never shrink. Here all connections read into one buffer, and OpenSSL gets one whole record at a time. So a connection
-costs little more than its keys (ADR 92). What is written is encrypted at once, and waits in the socket's transport.
+costs little more than its keys (ADR 60). What is written is encrypted at once, and waits in the socket's transport.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The node's resource budget for connections, shared by all its ports (ADR 60 and 92).
+"""The node's resource budget for connections, shared by all its ports (ADR 60).
 
 It limits the memory of connections that have not authenticated, the number of quiet ones, and the work that connections
 begin in one turn of the event loop. Each connection has an account. A login begins only when it can be promised its

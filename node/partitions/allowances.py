@@ -1,4 +1,4 @@
-"""Small allowances for the writes that let a team make room where room is scarce (ADRs 109, 111). Loop thread only.
+"""Small allowances for the writes that let a team make room where room is scarce (ADRs 18, 109). Loop thread only.
 
 A dead letter or a tombstone takes a little room, and then frees more. So a leader takes a few bytes of such writes
 where it refuses all others, and takes more whenever they have had that effect.

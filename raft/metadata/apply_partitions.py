@@ -84,7 +84,7 @@ def _alter_isr(draft: MetadataImageBuilder, change: pb.IsrChange) -> PartitionIn
 def _check_member(draft: MetadataImageBuilder, node_id: int, node_epoch: int) -> None:
     """Check a new ISR member: it must be the registration whose fetch was counted, live, and able to write (rule 7).
 
-    Each of these refusals is final for this partition_epoch (rule 5). See ADR 9, and ADR 18 for a full store.
+    Each of these refusals is final for this partition_epoch (rule 5). See ADR 6, and ADR 18 for a full store.
     """
     node = draft.nodes.get(node_id)
     if node is None or node.node_epoch != node_epoch or node.fenced:

@@ -1,7 +1,7 @@
 """Records why a cluster may lack users, ACLs, quotas or schema rules ("rights") of a backup on purpose. Pure.
 
 It has removed some itself, or one of its "origins" may have: those are the clusters whose metadata was restored here,
-their own origins, and the sources of mirrors. Invariant: neither fact is ever taken back. Restores read them (ADR 80).
+their own origins, and the sources of mirrors. Invariant: neither fact is ever taken back. Restores read them (ADR 33).
 """
 
 from collections.abc import Iterable

@@ -131,21 +131,31 @@ def test_the_architectures_files_exist() -> None:
 def missing_documents(path: Path, text: str) -> set[str]:
     """Return the documents that a file cites and the repository does not have.
 
-    Found are `name.md`, `ADR 18` and `adr/0018`, and a name in capitals with a section or rule, as `NAME section 6`.
+    Found are `name.md`, `ADR 18`, `ADRs 18, 21` and `adr/0018`, and a name in capitals with a section or rule, as
+    `NAME section 6`.
     """
     text = re.sub(r"https?://\S+|tmp_path / \S+", "", text)
     folders = [path.parent, ROOT, ROOT / "docs", ROOT / "docs" / "internals"]
     names = set(re.findall(r"(?<![\w./*-])[\w./-]*\w\.md\b", text))
     names |= {f"{name}.md" for name in re.findall(r"\b([A-Z]{4,})(?: §|,? (?:sections?|rules?) \d)", text)}
     missing = {name for name in names if not any((folder / name).is_file() for folder in folders)}
-    records = {int(number) for number in re.findall(r"\b(?:ADRs? |adr/)(\d+)", text)}
+    citations = re.findall(r"\b(?:ADRs? |adr/)(\d+(?:(?:, | and )\d+)*)", text)
+    records = {int(number) for number in re.findall(r"\d+", " ".join(citations))}
     folder = ROOT / "docs/internals/adr"
     return missing | {f"ADR {number}" for number in records if not list(folder.glob(f"{number:04}-*.md"))}
 
 
 @pytest.mark.parametrize(
     "text",
-    ["see NOWHERE.md", "docs/nowhere.md", "NOWHERE §5", "as NOWHERE section 6 says", "NOWHERE rule 7", "ADR 9999"],
+    [
+        "see NOWHERE.md",
+        "docs/nowhere.md",
+        "NOWHERE §5",
+        "as NOWHERE section 6 says",
+        "NOWHERE rule 7",
+        "ADR 9999",
+        "ADRs 1, 2 and 9999",
+    ],
 )
 def test_a_document_that_is_not_there_is_noticed(text: str) -> None:
     assert missing_documents(ROOT / "README.md", text)
@@ -154,3 +164,10 @@ def test_a_document_that_is_not_there_is_noticed(text: str) -> None:
 def test_every_document_that_is_cited_exists() -> None:
     missing = {path: missing_documents(path, text) for path, text in texts().items() if path != Path(__file__)}
     assert not {str(path.relative_to(ROOT)): names for path, names in missing.items() if names}
+
+
+def test_the_index_has_each_decision_once_with_its_title() -> None:
+    index = ROOT / "docs/internals/adr.md"
+    rows = re.findall(r"^- \[ADR (\d+)\]\(adr/(.+?)\): (.+)$", index.read_text(), re.MULTILINE)
+    listed = sorted((name, f"# {number}. {title}") for number, name, title in rows)
+    assert listed == sorted((page.name, page.read_text().splitlines()[0]) for page in index.with_suffix("").iterdir())

@@ -37,7 +37,7 @@ _OF_USERS = ", nor are passwords and tokens, except with --users"
 class PenstockSource:
     """A Penstock cluster as the source of a mirror. The protocol MirrorSource documents the methods.
 
-    It binds the admin client to its present cluster, even if another one takes over all the addresses (ADR 46).
+    It binds the admin client to its present cluster, even if another one takes over all the addresses (ADR 40).
     """
 
     def __init__(self, admin: BackupAdmin) -> None:

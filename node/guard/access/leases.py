@@ -3,7 +3,7 @@
 A request is checked when it begins, and may then wait: for jobs, for records, for a quota, for another node. Its
 `CallerPermissions` remember what they have granted, and `AccessLeases` checks that again whenever users or ACLs change
 or a token expires. A request that fails this check is cancelled, as if its client had left. So no handler has to check
-after a wait, and a request pays for nothing but an entry in a table (ADR 90).
+after a wait, and a request pays for nothing but an entry in a table (ADR 30).
 
 Loop thread only.
 """

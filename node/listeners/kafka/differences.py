@@ -106,7 +106,7 @@ OF_WRITING = (
         "believes that timestamp and the count of records. Uncompressed batches are always read if the C modules are "
         "built.",
         kafka="It decompresses and reads every batch.",
-        reason="That would double or triple a node's time for large batches (ADR 99).",
+        reason="That would double or triple a node's time for large batches (ADR 24).",
         remedy="Write a right header, or a wrong one from the start.",
         clients="librdkafka, franz-go, sarama 1.62, KafkaJS, kafka-python, aiokafka and kafka-go's `Writer` write the "
         "largest time. kafka-go's `Conn` writes that of the last record, and sarama 1.38 writes -1.",
@@ -443,7 +443,7 @@ OF_TRANSACTIONS = (
         "it gives its producers, and a Java client that commits on a connection that has not used the id.",
         kafka="It raises the epoch, which fences most producers.",
         reason="No other producer has taken the id, and programs rely on going on. Streams recovers only if it is "
-        "fenced (ADR 107), and so does Flink when it commits at a restore.",
+        "fenced (ADR 98), and so does Flink when it commits at a restore.",
         remedy="Abort, or start a new producer.",
         errors=(
             _C.UNKNOWN_PRODUCER_ID,
@@ -468,7 +468,7 @@ OF_TRANSACTIONS = (
         "up to version 2 finds no transaction coordinator, except for sarama and clients that do not name themselves.",
         kafka="It leaves the connection open, and lists a dead broker for some seconds more.",
         reason="From 2.10 on, librdkafka waits for a dead coordinator until one of its connections opens or closes, at "
-        "least a second after it last asked (ADR 107).",
+        "least a second after it last asked (ADR 98).",
         errors=(_C.COORDINATOR_NOT_AVAILABLE,),
         clients="librdkafka and aiokafka connect again, and may log it. librdkafka asks for its coordinator again "
         "twice a second.",
@@ -670,7 +670,7 @@ OF_GROUPS = (
         "or if a partition is assigned to nobody. "
         "So do added partitions, if a restarted leader does not know that it leads.",
         kafka="The member gets its former assignment.",
-        reason="Nobody would read those partitions (ADR 108).",
+        reason="Nobody would read those partitions (ADR 25).",
     ),
     Difference(
         name="patterns-are-re2",

@@ -1,4 +1,4 @@
-"""Fences Kafka Streams after an abort that it did not ask for, as Kafka fences every producer (ADR 107). Pure.
+"""Fences Kafka Streams after an abort that it did not ask for, as Kafka fences every producer (ADR 98). Pure.
 
 Other producers are told to abort, and go on. Streams shuts down at those codes, but replaces a producer that is fenced.
 No code of EndTxn serves both, since Java's producer cannot abort once it is fenced there.

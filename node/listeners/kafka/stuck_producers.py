@@ -1,4 +1,4 @@
-"""Keeps librdkafka's producers from waiting for ever for a group coordinator that has left the cluster (ADR 107).
+"""Keeps librdkafka's producers from waiting for ever for a group coordinator that has left the cluster (ADR 98).
 
 After AddOffsetsToTxn, librdkafka sends its offsets to the node that it remembers as the group's coordinator. From 2.10
 on, it stops connecting to a node that Metadata no longer lists, yet goes on waiting for it, without a timeout. It asks

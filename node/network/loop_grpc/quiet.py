@@ -1,4 +1,4 @@
-"""A gRPC connection before its first call, at a node that demands credentials (ADR 92). Loop thread only.
+"""A gRPC connection before its first call, at a node that demands credentials (ADR 60). Loop thread only.
 
 Only a call can show credentials, and a channel may have none to make for hours. If its connection were ended, it would
 connect again at once. So a *quiet* connection may stay, and is kept cheap: it has no session of nghttp2 and no timer.

@@ -2,7 +2,7 @@
 
 A seed fixes the records, the handler, the settings, and how and when each run ends. The timing is the machine's. No run
 is killed, so each record must be finished exactly once, after those before it with its key. No task may be left.
-A group repeats finished records only in the cases of ADR 106, and then in the order of their keys.
+A group repeats finished records only in the cases of ADR 97, and then in the order of their keys.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Decides how a Fetch response passes its last offsets, if no record is sent for them (ADR 99).
+"""Decides how a Fetch response passes its last offsets, if no record is sent for them (ADR 24).
 
 Such a gap comes from markers and aborted batches, which readers do not get, or from records that are gone. A gap that
 records follow needs nothing: their offsets take the reader past it. Fetch makes up a batch nowhere else.
