@@ -13,7 +13,7 @@ A tombstone that is the latest record of its key is removed when a compaction fi
 `delete_retention_ms` ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere
 meanwhile and not have passed it. `CompactionStep.tombstones_below` handles that case; see docs/internals/adr/0015.
 Programs for Kafka read until they get the log's last offset. So a marker there stays until more is appended, and so
-does a tombstone that a Kafka client wrote (docs/internals/adr/0099).
+does a tombstone that a Kafka client wrote (docs/internals/adr/0024).
 
 Transactions: only what lies below the last stable offset is read, so each of them has ended. Records of aborted ones
 count for no key and are removed at once. Committed batches are rewritten once and are not transactional afterwards, so
