@@ -9,6 +9,9 @@ lint:
     RPC_REQUEST_STANDARD_NAME: [penstock/v1/queue_service.proto]
     RPC_RESPONSE_STANDARD_NAME: [penstock/v1/queue_service.proto]
 breaking:
-  use: [FILE]
+  use: [FILE, FIELD_NO_DELETE_UNLESS_NUMBER_RESERVED]
   except: [FIELD_SAME_JSON_NAME] # those of the first release were recorded without; they follow from the names
   ignore: [google]
+  ignore_only: # what the latest release has only for nodes beside which this one does not run
+    FILE_NO_DELETE: [penstock/internal/v1/faults.proto]
+    FIELD_NO_DELETE: [penstock/internal/v1/console.proto]
