@@ -75,6 +75,7 @@ STATE_KINDS = (
     QUEUES,
     # These belong to running programs, which begin anew in another cluster.
     StateKind("group members", ("groups", "__offsets.rebalance", "__offsets.opaque")),
+    StateKind("trust in workers", ("__queues.has_survivor",)),
     StateKind("transactions", ("__transactions.transactional_id", "__offsets.staged")),
     StateKind("request ids of CreateTopic", ("requests",)),
     StateKind("progress of mirrors", ("__offsets.mirror", "access.copies")),

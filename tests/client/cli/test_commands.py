@@ -188,7 +188,7 @@ async def test_produce_and_consume_keep_keys_values_and_order(penstock: Penstock
     lines = b"".join(b"k%d,value, %d\xff,\n" % (number % 5, number) for number in range(1000))
     keyed = ("--property", "parse.key=true", "--property", "key.separator=,")
     done = await penstock("produce", "orders", *keyed, stdin=lines)
-    assert (done.code, done.out) == (0, b"")
+    assert (done.code, done.out) == (0, b""), done.err
     assert done.err.startswith(b"1,000 of 1,000 records acknowledged in ")
     read = await penstock(
         "consume", "orders", "--from-beginning", "--exit-at-end", "--property", "print.key=true", *keyed[2:]

@@ -115,7 +115,7 @@ class Node:
             for query, log in zip(queries, logs, strict=True)
         ]
 
-    async def _publish(self, request):
+    async def _publish(self, request, frees_records):
         """A call that has left goes on when its coordinator ends."""
         world = self._world
         await result_of(world.spawn(self._append_letters(self.image.topic_ids[request.topic], request)))

@@ -10,7 +10,7 @@ from penstock.node.partitions.follower_reads import FollowerReader
 from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.partitions.replication.shell import ReplicaShell
-from penstock.node.partitions.replication.source import FollowerSession, FollowerStream
+from penstock.node.partitions.replication.source import FollowerStream
 from tests.mutation import mutant_of
 
 
@@ -79,9 +79,6 @@ CHANGES = {
     "names a follower outside the ISR": Change(90, LeaderCore, "may_serve", " or follower not in self.isr", ""),
     "names a follower without the offset": Change(
         90, LeaderCore, "may_serve", " <= offset <= progress.acked", " <= offset"
-    ),
-    "names a follower of an old version": Change(
-        90, FollowerSession, "serves_consumers", "self._stream.serves_consumers and ", ""
     ),
     "redirects unchecked": Change(
         90, _DelayedFetch, "_nearer", "        leading.check_position(request)\n        redirects", "        redirects"

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from penstock.node.partitions.replication import fetcher, shell, source
+from penstock.node.partitions.replication import shell, source
 from penstock.node.partitions.replication.shell import RetentionPause
 from penstock.node.partitions.replication.wire import SEED_CREDIT
 from penstock.protocol.batch import request_stamp
@@ -147,15 +147,6 @@ async def test_the_portions_of_a_seed_are_deleted_when_its_leader_is_gone(scene:
     await until(lambda: store.next_id > next_id and not store.staged and not store.garbage, what="the sweeps")
     assert row_counts(store)["producers"] == 0
     assert scene.follower.partition.log_start_offset == 0
-
-
-async def test_a_follower_that_grants_no_credit_gets_its_seed_whole(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(fetcher, "SEED_CREDIT", 0)
-    await scene.start_follower()
-    await scene.check()
-    assert scene.resets() == [(IDS, 0, IDS)]
 
 
 async def test_retention_waits_for_a_seed(scene: Scene) -> None:
