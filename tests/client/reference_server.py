@@ -31,7 +31,11 @@ from penstock.v1 import (
     consumer_service_pb2_grpc,
     group_service_pb2_grpc,
     producer_service_pb2_grpc,
+    queue_service_pb2,
+    queue_service_pb2_grpc,
     record_pb2,
+    schema_service_pb2,
+    schema_service_pb2_grpc,
     topic_service_pb2_grpc,
     transaction_service_pb2_grpc,
 )
@@ -262,6 +266,8 @@ class Broker:
         topic_service_pb2_grpc.add_TopicServiceServicer_to_server(TopicApi(self), self.server)
         producer_service_pb2_grpc.add_ProducerServiceServicer_to_server(ProducerApi(self), self.server)
         consumer_service_pb2_grpc.add_ConsumerServiceServicer_to_server(ConsumerApi(self), self.server)
+        queue_service_pb2_grpc.add_QueueServiceServicer_to_server(NoQueues(), self.server)
+        schema_service_pb2_grpc.add_SchemaServiceServicer_to_server(NoSchemas(), self.server)
         if self.node_id not in self.cluster.of_an_older_version:
             group_service_pb2_grpc.add_GroupServiceServicer_to_server(GroupApi(self.cluster.groups), self.server)
             transactions = TransactionApi(self.cluster.transactions)
@@ -342,6 +348,16 @@ class Api:
         await self.cluster.gate.wait()
         if self.cluster.unary_faults:
             await fail(context, PenstockError(self.cluster.unary_faults.popleft(), "injected"))
+
+
+class NoQueues(queue_service_pb2_grpc.QueueServiceServicer):
+    async def ListQueues(self, request: Any, context: Any) -> Any:  # noqa: N802
+        return queue_service_pb2.ListQueuesResponse()
+
+
+class NoSchemas(schema_service_pb2_grpc.SchemaServiceServicer):
+    async def ListSubjects(self, request: Any, context: Any) -> Any:  # noqa: N802
+        return schema_service_pb2.ListSubjectsResponse()
 
 
 class ClusterApi(Api, cluster_service_pb2_grpc.ClusterServiceServicer):

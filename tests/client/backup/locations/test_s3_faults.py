@@ -18,7 +18,7 @@ from penstock.client.backup.create.backup_job import BackupJob
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.formats.backup_format import SEGMENTS
 from penstock.client.backup.locations.repository import BackupRepository, damaged_objects
-from penstock.client.backup.locations.s3_store import LONGEST_PAUSE_S, MAX_SHOWN, S3ObjectStore
+from penstock.client.backup.locations.s3_store import LONGEST_PAUSE_MS, MAX_SHOWN, S3ObjectStore
 from penstock.client.backup.plans.backup_plan import MIN_ARCHIVED_BYTES, StoredObjectInfo, first_to_be_archived
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.restore.restore_job import RestoreOptions
@@ -78,7 +78,7 @@ async def test_a_request_is_repeated_for_a_minute(
     bucket.fault, clock.now_s = lambda _: SLOW_DOWN, 0
     with pytest.raises(BackupError, match=f"{told}; it was tried again for 60 s"):
         await clock.store().read("a")
-    assert 60 <= clock.now_s <= 60 + LONGEST_PAUSE_S
+    assert 60 <= clock.now_s <= 60 + LONGEST_PAUSE_MS / 1000
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import pytest
 
 from penstock.internal.v1 import forward_pb2
 from penstock.node.partitions import AppendResult
+from penstock.node.services.records import publish_delivery
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import parse, read
@@ -27,6 +28,12 @@ from tests.simulation.kernel.scheduler import Scheduler
 TOPIC = b"t" * 16
 HERE, OTHER = 1, 2
 KEYS = [next(key for key in (b"%d" % n for n in range(99)) if partition_of(key, 2) == index) for index in (0, 1)]
+
+
+@pytest.fixture(autouse=True)
+def unary_calls(monkeypatch):
+    """The other node here has no stream."""
+    monkeypatch.setattr(publish_delivery, "MULTIPLEXED_BYTES", 0)
 
 
 class Node:
