@@ -19,7 +19,7 @@ STABLE_ABI = "cp311"
 """One wheel serves this version of CPython and all later ones."""
 PARTS = "proto/penstock/protocol"
 """Has what the compiled modules have in common."""
-HEADERS = [f"{PARTS}/compiled_abi.h", f"{PARTS}/compiled_parts.h", "node/network/http2/nghttp2_abi.h"]
+HEADERS = [f"{PARTS}/compiled_abi.h", f"{PARTS}/compiled_parts.h", "proto/penstock/protocol/http2/nghttp2_abi.h"]
 PACKAGE = Path(__file__).resolve().parent / "penstock"
 
 
@@ -71,7 +71,7 @@ compiled = [
         "penstock.protocol.compiled_headers": "proto/penstock/protocol/compiled_headers.c",
         "penstock.protocol.compiled_messages": "proto/penstock/protocol/compiled_messages.c",
         "penstock.storage.compiled_appends": "storage/compiled_appends.c",
-        "penstock.node.network.http2.compiled_session": "node/network/http2/compiled_session.c",
+        "penstock.protocol.http2.compiled_session": "proto/penstock/protocol/http2/compiled_session.c",
         "penstock.client.producer.compiled_collected": "client/producer/compiled_collected.c",
         "penstock.client.compiled_signals": "client/compiled_signals.c",
     }.items()

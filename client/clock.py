@@ -11,6 +11,7 @@ from types import BuiltinFunctionType
 from typing import Protocol
 
 from penstock import _system
+from penstock._system import real_monotonic_s as real_monotonic_s
 
 
 class Clock(Protocol):
@@ -48,11 +49,6 @@ class SystemClock:
     async def sleep_ms(self, duration_ms: float) -> None:
         """See Clock."""
         await asyncio.sleep(duration_ms / 1000)
-
-
-def real_monotonic_s() -> float:
-    """Return the real time.monotonic(), even if freezegun has stopped it."""
-    return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else time.monotonic()
 
 
 def keep_running(loop: asyncio.AbstractEventLoop) -> None:

@@ -1,12 +1,12 @@
 """Lets the clients run where gevent or eventlet has replaced threads by greenlets.
 
 There the blocking clients' event loop is a greenlet like any other thread: its waits and its callbacks take turns with
-the application's. Only calls that block inside gRPC's C code get a real thread, because they would otherwise stop all
-greenlets. Neither library is imported unless the application has done so.
+the application's. Only heartbeats get a real thread, because they must go on while a greenlet does not
+yield. Neither library is imported unless the application has done so.
 """
 
 import _thread
-import asyncio.log
+import asyncio
 import importlib
 import selectors
 import sys
@@ -14,9 +14,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
-
-from penstock.client.errors import ClientClosedError
-from penstock.protocol.reasons import Reason
 
 
 def library() -> str | None:
@@ -44,7 +41,7 @@ def native_lock() -> threading.Lock:
 
 
 class NativeThread:
-    """A daemon thread of the operating system, with the methods of threading.Thread that gRPC uses."""
+    """A daemon thread of the operating system, with some methods of threading.Thread."""
 
     def __init__(self, target: Callable[[], object], **_: object) -> None:
         self._target = target
@@ -71,64 +68,10 @@ class NativeThread:
             self._running.release()
 
 
-class _GrpcThreading:
-    """Stands in for the module `threading` in gRPC's extension module, and makes the poller of grpc.aio native."""
-
-    def __init__(self) -> None:
-        self.poller: NativeThread | None = None
-
-    def __getattr__(self, name: str) -> Any:
-        return self._thread if name == "Thread" else getattr(threading, name)
-
-    def _thread(self, *arguments: Any, **options: Any) -> NativeThread | threading.Thread:
-        if getattr(options.get("target"), "__name__", None) != "_poll_wrapper":
-            return threading.Thread(*arguments, **options)
-        self.poller = NativeThread(**options)
-        return self.poller
-
-
-def serve_grpc(cygrpc: Any) -> bool:
-    """Give this extension module native threads where it needs them, from now on. Return whether that is possible.
-
-    grpc.aio waits for events in a `threading.Thread`, and has no setting for that. gRPC's own `init_gevent` covers only
-    its blocking API.
-    """
-    if library() is not None or sys.version_info[:2] == (3, 12):
-        getattr(cygrpc, "set_async_callback_func", lambda _: None)(_call_plugin)
-    if library() is None:
-        return True
-    if getattr(cygrpc, "threading", None) is threading:
-        cygrpc.threading = _GrpcThreading()
-    return isinstance(getattr(cygrpc, "threading", None), _GrpcThreading)
-
-
-def has_native_poller(cygrpc: Any) -> bool:
-    """Return whether grpc.aio runs on this extension module, in a thread that `threading` does not list."""
-    threads = getattr(cygrpc, "threading", None)
-    return isinstance(threads, _GrpcThreading) and threads.poller is not None and threads.poller.is_alive()
-
-
-@contextmanager
-def native_grpc_threads(cygrpc: Any = None) -> Iterator[None]:
-    """Start grpc.aio on this extension module in this context. Raises ClientClosedError if it would freeze."""
-    asyncio.log.logger.addFilter(_is_no_late_event)
-    if not serve_grpc(cygrpc or importlib.import_module("grpc._cython.cygrpc")):
-        text = f"this version of grpcio cannot run where {library()} has patched threads: use `patch_all(thread=False)`"
-        raise ClientClosedError(Reason.NOT_SERVING, text)
-    yield
-
-
-def _is_no_late_event(line: Any) -> bool:
-    """Filter out the log line about a cancelled call whose last event came after its loop had closed."""
-    return "PollerCompletionQueue._handle_events" not in str(line.msg) or "loop is closed" not in str(line.exc_info)
-
-
-def _call_plugin(plugin: Callable[..., object], arguments: tuple[object, ...]) -> None:
-    """Run gRPC's credentials plugin, which gets a call's token, in a native thread instead of a threading.Thread."""
-    try:
-        _original("start_new_thread")(plugin, arguments)
-    except RuntimeError:  # Python 3.12 starts no thread while it exits
-        plugin(*arguments)
+def end_hub() -> None:
+    """Free the descriptors of the hub that gevent makes for a NativeThread. That thread calls this at its end."""
+    if "gevent" in sys.modules:
+        sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
 
 
 def selector() -> selectors.BaseSelector:

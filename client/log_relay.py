@@ -3,7 +3,7 @@
 Such a handler holds its lock while it waits for that thread, which therefore must not call it. The thread appends these
 records to `lines` instead, and a short-lived thread passes them on in order:
 
-- the client's own, and those of asyncio and gRPC, by a filter on these loggers;
+- the client's own, and those of asyncio, by a filter on these loggers;
 - any record for a handler that was seen to wait for the background thread, by a filter on that handler;
 - likewise for a sink of loguru, by a wrapper of that sink's `emit`.
 
@@ -44,7 +44,7 @@ forks.in_child(_diverted.clear)
 @contextmanager
 def diverted() -> Iterator[None]:
     """Queue this thread's lines within the context, as far as the module's docstring says."""
-    for name in ("penstock.client", "asyncio", "grpc._cython.cygrpc", "grpc.aio._call"):
+    for name in ("penstock.client", "asyncio"):
         watched(logging.getLogger(name))
     _diverted.append(ident := _thread.get_ident())
     try:

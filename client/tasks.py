@@ -7,21 +7,14 @@ import traceback
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, TypeVar
 
+from penstock.protocol.tasks import spawn as spawn
+
 TURNS = 16
 """How many turns of the event loop to yield. That is more than the events that several brokers cause meanwhile, and
 takes less than a millisecond."""
 LOOK_AGAIN_S = 1.0
 """How often a loop that goes on for a LoopShutdownTask asks whether that is still needed."""
 T = TypeVar("T")
-
-
-def spawn(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-    """Make a task of the client, which begins only when its caller waits.
-
-    The program's task factory is not asked: asyncio.eager_task_factory would run it in the middle of the caller.
-    """
-    loop = asyncio.get_running_loop()
-    return loop.create_task(work) if loop.get_task_factory() is None else asyncio.Task(work, loop=loop)
 
 
 def spawn_now(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
@@ -31,12 +24,10 @@ def spawn_now(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     return spawn(work)
 
 
-async def let_grpc_catch_up() -> None:
+async def let_loop_run() -> None:
     """Yield to the event loop several times. Call it from code that repeatedly blocks the loop for milliseconds.
 
-    For each event, gRPC writes a byte into a socket, of which the event loop reads one byte each time it runs. When the
-    socket is full (after 278 bytes on Linux), gRPC waits until most of them were read: the client hears nothing more
-    from any broker, and its records time out.
+    A connection reads at most 256 KiB in each turn, and an answer takes several turns to reach its record.
     """
     for _ in range(TURNS):
         await asyncio.sleep(0)
@@ -69,7 +60,7 @@ async def end_tasks(tasks: Iterable["asyncio.Task[None]"]) -> None:
             await asyncio.wait(pending)
     for task in waiting:
         with contextlib.suppress(asyncio.CancelledError):
-            task.exception()  # else asyncio reports an error, and a cancelled task's traceback keeps gRPC running
+            task.exception()  # else asyncio reports an error, and a cancelled task's traceback keeps its frames
 
 
 @contextlib.contextmanager

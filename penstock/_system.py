@@ -38,12 +38,9 @@ _ZEROS = bytes(4096)
 _CHUNK_BYTES = 256 * len(_ZEROS)
 _KEEP_SIZE, _PUNCH_HOLE = 1, 2
 _PR_SET_PDEATHSIG = 1
-_MAP_FIXED = 0x10
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _ARENA_BYTES = 64 * 1024 * 1024
 _PROC = Path("/proc")
-OWN_THREADS = _PROC / "self/task"
-"""On Linux, it has a folder for each thread of this process. Elsewhere it is missing."""
 _STATE, _USER_TICKS, _SYSTEM_TICKS, _THREADS, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 0, 11, 12, 17, 19, 20, 21
 """The positions of fields in a process's `stat` after the program's name (proc_pid_stat(5))."""
 _ESTABLISHED = b"01"
@@ -156,7 +153,7 @@ def direct_flag() -> int:
 
 
 @contextlib.contextmanager
-def private_file(content: bytes | mmap.mmap) -> Iterator[str]:
+def private_file(content: bytes) -> Iterator[str]:
     """Yield the name of a file that only this user can read. On Linux it is never on a disk. Raises OSError."""
     open_files = _PROC / "self/fd"
     in_memory = hasattr(os, "memfd_create") and open_files.is_dir()
@@ -164,45 +161,6 @@ def private_file(content: bytes | mmap.mmap) -> Iterator[str]:
         file.write(content)
         file.flush()
         yield str(open_files / str(file.fileno())) if in_memory else file.name
-
-
-def share_pages(copy: str, original: int, content: mmap.mmap) -> None:
-    """Free the memory of a library that was loaded from a `private_file` with this content. Raises OSError.
-
-    Its read-only parts are mapped from the open file `original` instead, where their bytes are the same. All processes
-    share those pages. This does nothing unless the copy is in memory, and none of its code may be running.
-    """
-    if not copy.startswith(str(_PROC)):
-        return
-    word, number = ctypes.c_ssize_t, ctypes.c_int
-    signature = ctypes.CFUNCTYPE(word, word, word, number, number, number, word, use_errno=True)
-    map_at = signature(("mmap", ctypes.CDLL(None)))
-    with open(copy, "r+b") as file:
-        for start, size, protection, position in _read_only_mappings(file.fileno()):
-            if _has_bytes_of(content, position, start, size):
-                if map_at(start, size, protection, mmap.MAP_PRIVATE | _MAP_FIXED, original, position) == -1:
-                    raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-                if size > 2 * mmap.PAGESIZE:  # the first and the last page may belong to a neighbour too
-                    punch_hole(file.fileno(), position + mmap.PAGESIZE, size - 2 * mmap.PAGESIZE)
-
-
-def _has_bytes_of(content: mmap.mmap, position: int, address: int, size: int) -> bool:
-    """Return whether the memory at this address equals the content at this position."""
-    steps = ((done, min(size - done, 16 * len(_ZEROS))) for done in range(0, size, 16 * len(_ZEROS)))
-    return all(ctypes.string_at(address + at, n) == content[position + at : position + at + n] for at, n in steps)
-
-
-def _read_only_mappings(descriptor: int) -> Iterator[tuple[int, int, int, int]]:
-    """Yield the address, size, protection and position in the file of each read-only mapping of a file in memory."""
-    status = os.fstat(descriptor)
-    identity = [b"%02x:%02x" % (os.major(status.st_dev), os.minor(status.st_dev)), b"%d" % status.st_ino]
-    protections = {b"r--p": mmap.PROT_READ, b"r-xp": mmap.PROT_READ | mmap.PROT_EXEC}
-    for line in (_PROC / "self/maps").read_bytes().splitlines():
-        addresses, rights, position, *rest = line.split()
-        if rest[:2] == identity and rights in protections:
-            start, end = (int(one, 16) for one in addresses.split(b"-"))
-            if int(position, 16) + end - start <= status.st_size:
-                yield start, end - start, protections[rights], int(position, 16)
 
 
 def raise_open_files_limit() -> None:
@@ -387,13 +345,6 @@ def restore_default_action(number: int) -> None:
     set_handler(number, signal.SIG_DFL)
 
 
-def thread_names() -> Iterator[str]:
-    """Yield the names of this process's threads, also of those that Python does not know. Only on Linux."""
-    for thread in OWN_THREADS.glob("*/comm"):
-        with contextlib.suppress(OSError):  # it has ended
-            yield thread.read_text().strip()
-
-
 def end_with_parent(parent: int | None = None) -> None:
     """Let this process be killed when the one that started it has ended.
 
@@ -485,6 +436,11 @@ def _clock_gettime() -> Any:
     with contextlib.suppress(OSError, TypeError, AttributeError):  # there is no such C library
         return ctypes.PyDLL(None).clock_gettime
     return None
+
+
+def real_monotonic_s() -> float:
+    """Return the real time.monotonic(), even if freezegun has stopped it."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else time.monotonic()
 
 
 def real_wall_s() -> float:

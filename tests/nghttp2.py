@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
+from penstock.protocol.http2.library import MissingLibraryError, load_nghttp2
 
 
 def _why_missing() -> str:

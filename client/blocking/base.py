@@ -19,7 +19,7 @@ from penstock.client import log_relay
 from penstock.client.blocking.loop_thread import EventLoopThread, guard_before_locks, refuse_reentry
 from penstock.client.checks import not_open
 from penstock.client.errors import ClientClosedError
-from penstock.client.network.forks import check, in_child, keep, made_elsewhere, notice
+from penstock.client.network.forks import in_child, keep, made_elsewhere, notice
 from penstock.client.network.session import resolve_settings
 from penstock.protocol.errors import PenstockError
 
@@ -70,7 +70,6 @@ class BlockingClient:
         with self._starting:  # do not wait for the loop here: its callbacks may use this client too
             if self._thread is not None or (opening := self._opening) is None:
                 return
-            check()
             self._check_settings()
             thread = EventLoopThread.acquire()
             context = self._opened_in.copy()  # one that is in use at a fork can never be entered in the child

@@ -18,7 +18,7 @@ from functools import partial
 from operator import attrgetter, call
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
-from penstock.client import clock, green, log_relay, tasks, uwsgi
+from penstock.client import clock, green, log_relay, tasks
 from penstock.client.errors import ClientClosedError, OutcomeUnknownError
 from penstock.client.network import forks
 from penstock.protocol.reasons import Reason
@@ -138,8 +138,6 @@ class _ForkAwareEventLoop(asyncio.SelectorEventLoop):
     """An event loop that stops running in a forked child. A thread would be gone there, but a greenlet would go on."""
 
     is_orphaned = False
-    cygrpc: Any
-    """The extension module of gRPC that was started for this loop."""
 
     def _process_events(self, event_list: Any) -> None:
         if self.is_orphaned:
@@ -148,23 +146,8 @@ class _ForkAwareEventLoop(asyncio.SelectorEventLoop):
 
 
 def _new_loop() -> _ForkAwareEventLoop:
-    """Make a loop, and start gRPC's thread at once.
-
-    If the program exited after one `send`, it would be too late: Python 3.12 starts no thread during the exit.
-    """
-    forks.check()
-    loop, running = _ForkAwareEventLoop(green.selector()), asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports it
+    loop = _ForkAwareEventLoop(green.selector())
     clock.keep_running(loop)
-    asyncio._set_running_loop(loop)  # noqa: SLF001 - gRPC serves the loop that it finds here
-    try:
-        with forks.starting_grpc() as library:
-            loop.cygrpc = library.extension
-            loop.cygrpc.init_grpc_aio()
-    except BaseException:
-        loop.close()
-        raise
-    finally:
-        asyncio._set_running_loop(running)  # noqa: SLF001 - as above
     return loop
 
 
@@ -215,7 +198,7 @@ class EventLoopThread:
         """Reset the state in a forked child, where the thread does not exist and the lock may have been held."""
         if cls._shared is not None:
             cls._shared.loop.is_orphaned, cls._shared._ident = True, None  # noqa: SLF001 - of this class
-            forks.keep(cls._shared)  # freeing it would call gRPC, which crashes in the child
+            forks.keep(cls._shared)
         cls._lock, cls._shared = threading.RLock(), None
 
     def release(self) -> None:
@@ -231,8 +214,6 @@ class EventLoopThread:
                 self._ended.wait()
             if self._thread is not None:
                 self._thread.join()
-            if uwsgi.IS_HOST and not uwsgi.is_worker():  # uWSGI's master forks without running fork hooks
-                forks.prepare()
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start a coroutine on the loop. Raises ClientClosedError. The end of the loop cancels the future."""
@@ -359,4 +340,3 @@ class EventLoopThread:
         self._cut_short = list(self._calls)
         await tasks.end_tasks(asyncio.all_tasks())
         await self.loop.shutdown_asyncgens()
-        self.loop.cygrpc.shutdown_grpc_aio()

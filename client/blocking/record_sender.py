@@ -37,7 +37,7 @@ from penstock.client.producer.record_types import (
 )
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
-from penstock.client.tasks import let_grpc_catch_up, spawn_now
+from penstock.client.tasks import let_loop_run, spawn_now
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -406,7 +406,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             passed_turn, self._turn = self._turn, []
             self._end_linger(passed_turn)
             if len(passed_turn) == RECORDS_A_TURN:
-                await let_grpc_catch_up()
+                await let_loop_run()
             elif passed_turn and (self._handed or type(passed_turn[-1][-1]) is not NoLingerCallback):
                 await asyncio.sleep(0)  # more may follow, unless the only sender waits for its delivery
             with self._changed:

@@ -30,7 +30,7 @@ from penstock.client.errors import (
 from penstock.client.producer import Producer
 from penstock.client.producer.transaction import Transaction
 from penstock.client.records import Record, TopicPartition
-from penstock.client.tasks import let_grpc_catch_up
+from penstock.client.tasks import let_loop_run
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
@@ -195,7 +195,7 @@ class TopicCopier:
                 except BufferFullError:
                     await tx.wait_for_room()
             if number % RECORDS_A_TURN == 0:
-                await (tx.wait_for_room() if tx.must_wait() else let_grpc_catch_up())
+                await (tx.wait_for_room() if tx.must_wait() else let_loop_run())
 
     def _pause_those_ahead(self) -> None:
         """Pause the partitions that have many records waiting for their turn, and resume the others."""

@@ -38,6 +38,7 @@ from penstock.protocol.addressee import (
 )
 from penstock.protocol.calls import status_of
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.loop_grpc.channel import LoopChannel
 from penstock.protocol.reasons import Reason
 from penstock.protocol.stream_status import failure_of
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
@@ -238,6 +239,11 @@ class ClusterBoundChannel:
         """The identities of the calls that have not ended."""
         self._idle = asyncio.Event()
 
+    @property
+    def is_behind(self) -> bool:
+        """See ClientChannel. grpcio reads in threads of its own, so its channels never are."""
+        return getattr(self._channel, "is_behind", False)
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self._channel, name)
 
@@ -284,8 +290,9 @@ class ClusterBoundChannel:
         self, method: str, invoke: Any, request: Any, *, node_id: int | None = None, **options: Any
     ) -> Any:
         needs_identity = not self._cluster.cluster_uuid
-        # gRPC computes deadlines from time.time. If the program has changed that, the client times the call itself.
-        timeout_s = options.pop("timeout", None) if clock.is_set() else None
+        # grpcio computes deadlines from time.time. If the program has changed that, the client times the call itself.
+        is_misdated = not isinstance(self._channel, LoopChannel) and clock.is_set()
+        timeout_s = options.pop("timeout", None) if is_misdated else None
         call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
         self._calls.add(id(call))
         try:

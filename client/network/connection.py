@@ -16,7 +16,6 @@ import grpc
 
 from penstock.client.checks import invalid
 from penstock.client.errors import RefusedError, TlsError, UnavailableError
-from penstock.client.network import forks
 from penstock.client.network.addressee import ClusterBoundChannel, ClusterIdentityGuard
 from penstock.client.network.advertised import (
     PATIENCE,
@@ -26,22 +25,22 @@ from penstock.client.network.advertised import (
     outage,
     unreachable,
 )
+from penstock.client.network.channels import CLIENT_ID, BlockingChannel, ChannelOptions
 from penstock.client.network.connection_errors import (
-    DIRECT,
     ConnectionPath,
-    is_local,
-    proxy_for,
     refused,
     refused_by_tls,
     unconnected,
 )
-from penstock.client.network.dependencies import ChannelOptions, Dial
+from penstock.client.network.dependencies import Dial
 from penstock.client.network.failures import error_of_call
+from penstock.client.network.heartbeat_thread import HeartbeatChannel
+from penstock.client.network.http_proxy import DIRECT, is_local, proxy_for
 from penstock.client.security.credentials import renewed
 from penstock.client.security.failures import was_closed
 from penstock.client.security.probe import uses_tls
-from penstock.client.tasks import end_tasks, spawn
-from penstock.protocol.address import canonical, grpc_target, host_of, parse_addresses
+from penstock.client.tasks import end_tasks, let_loop_run, spawn
+from penstock.protocol.address import canonical, host_of, parse_addresses
 from penstock.protocol.connecting import plain_reason
 from penstock.protocol.keepalive import RESOLVE_AGAIN_MS, keepalive_options
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
@@ -71,8 +70,8 @@ GREET_TIMEOUT_S = 3.0
 MIN_RECONNECT_MS = 50
 MAX_RECONNECT_MS = 500
 REPLACE_AFTER_S = 2.0
-"""A channel to a host name that cannot connect is replaced at this age. After a lookup that has failed, gRPC waits for
-up to two minutes before the next one, and no option shortens that."""
+"""A channel to a host name that cannot connect is replaced at this age. After a lookup that has failed, grpcio waits
+for up to two minutes before the next one, and no option shortens that."""
 REPLACEMENT_CONNECT_S = 0.25
 """How long a call waits for such a replacement to connect. It is short, because the channel keeps connecting anyway."""
 REPLACE_MISLED_AFTER_S = RESOLVE_AGAIN_MS / 1000
@@ -212,16 +211,6 @@ class BrokerConnection:
         return None  # a broker has answered
 
 
-class _ClusterIdInterceptor(grpc.UnaryUnaryClientInterceptor):
-    """An interceptor that lets the calls of a blocking channel name the cluster."""
-
-    def __init__(self, cluster: ClusterIdentityGuard) -> None:
-        self._cluster = cluster
-
-    def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
-        return continuation(client_call_details._replace(metadata=self._cluster.named), request)
-
-
 class BrokerConnectionPool:
     """All channels of one client. Used by one event loop."""
 
@@ -241,8 +230,9 @@ class BrokerConnectionPool:
         self._former: dict[BrokerConnection, asyncio.Task[None]] = {}
         """Replaced connections, with the tasks that will close them. A call may still use them."""
         self.is_closed = False
+        self._pid = os.getpid()
         self.is_disowned = False
-        """This is a forked process, and the channels are its parent's."""
+        """Whether the client has stopped without its event loop."""
         self.client_id = ""
         """The application's name, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
         self.needs_each_node = True
@@ -328,19 +318,21 @@ class BrokerConnectionPool:
     def _mapped(self, address: str) -> str:
         return canonical(self._address_map.get(canonical(address), address))
 
-    def dial_blocking(self, address: str) -> grpc.Channel:
+    def dial_blocking(self, address: str) -> HeartbeatChannel:
         """Make a channel to `address` for another thread. That thread owns and closes it."""
         mapped = self._mapped(address)
         credentials, options = renewed(self._credentials), _options(mapped, self.client_id)
-        library = forks.started(forks.library_for(credentials))
-        channel = library.blocking_channel(grpc_target(mapped), credentials, options)
-        return grpc.intercept_channel(channel, _ClusterIdInterceptor(self.cluster))
+        return HeartbeatChannel(BlockingChannel(mapped, credentials, options), self.cluster)
 
     async def ready(self, address: str) -> BrokerConnection:
         """Return the connection to `address` once it is connected. Raises UnavailableError."""
-        if self.is_closed or self.is_disowned:
+        if self.is_closed or self.is_disowned or self._pid != os.getpid():
             raise UnavailableError(Reason.NOT_SERVING, "the client is closed")
         connection = self._replaced_if_outdated(self.get(address))
+        if connection.addressed.is_behind:
+            await let_loop_run()
+            if self.is_closed:
+                raise UnavailableError(Reason.NOT_SERVING, "the client is closed")
         try:
             await connection.ready()
         except UnavailableError as error:
@@ -406,7 +398,7 @@ def _has_name(address: str) -> bool:
 
 def _options(address: str, client_id: str) -> ChannelOptions:
     is_sent = client_id and client_id.isascii() and client_id.isprintable()
-    user_agent = (("grpc.primary_user_agent", client_id),) if is_sent else ()
+    user_agent = ((CLIENT_ID, client_id),) if is_sent else ()
     return (*_OPTIONS, *user_agent, DIRECT) if is_local(address) else (*_OPTIONS, *user_agent)
 
 

@@ -7,31 +7,23 @@ time, can repeat a run exactly. They are set before `open` and do not change aft
 import os
 import random
 import uuid
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
 import grpc
 
 from penstock.client.clock import Clock, SystemClock
-from penstock.client.network import forks
 from penstock.client.network.advertised import NodeAddressOf, as_advertised
-from penstock.client.network.heartbeat_thread import HeartbeatThread
+from penstock.client.network.channels import ChannelOptions, dial
+from penstock.client.network.heartbeat_thread import HeartbeatChannel, HeartbeatThread
 from penstock.client.security.probe import uses_tls
-from penstock.protocol.address import grpc_target
 
-ChannelOptions: TypeAlias = Sequence[tuple[str, int | str]]
 Dial: TypeAlias = Callable[[str, grpc.ChannelCredentials | None, ChannelOptions], grpc.aio.Channel]
 """Makes a channel to an address. It does not connect yet."""
-StartWatchdog: TypeAlias = Callable[[Clock, Callable[[str], grpc.Channel]], HeartbeatThread]
+StartWatchdog: TypeAlias = Callable[[Clock, Callable[[str], HeartbeatChannel]], HeartbeatThread]
 """Starts the thread that sends a group member's heartbeats while the event loop is blocked. The second argument makes
 its channels."""
-
-
-def dial(address: str, credentials: grpc.ChannelCredentials | None, options: ChannelOptions) -> grpc.aio.Channel:
-    """Make a gRPC channel. Without credentials it is not encrypted."""
-    with forks.starting_grpc(forks.library_for(credentials)) as library:
-        return library.aio_channel(grpc_target(address), credentials, options)
 
 
 def unique() -> str:

@@ -8,18 +8,19 @@ longer than max_poll_interval still loses its partitions. The threads exchange o
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import cast
+from typing import NamedTuple, cast
 
 import grpc
 
 from penstock.client import green
-from penstock.client.clock import Clock, is_set
+from penstock.client.clock import Clock
+from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.channels import BlockingChannel
 from penstock.client.network.failures import error_of_call
 from penstock.protocol.address import address_text
 from penstock.protocol.reasons import Reason
-from penstock.v1 import group_service_pb2 as pb
-from penstock.v1 import group_service_pb2_grpc
 
+METHOD = "/penstock.v1.GroupService/Heartbeat"
 CALL_TIMEOUT_S = 3.0
 LOOKS_PER_INTERVAL = 4
 
@@ -36,13 +37,20 @@ class HeartbeatSnapshot:
     """A serialized HeartbeatRequest."""
 
 
+class HeartbeatChannel(NamedTuple):
+    """The thread's channel to a coordinator, and the cluster that its calls name."""
+
+    channel: BlockingChannel
+    cluster: ClusterIdentityGuard
+
+
 class HeartbeatThread:
     """The thread that sends a member's heartbeats while the event loop is blocked.
 
     Used from the event loop. `dial` makes a channel to an address. `close` ends the thread.
     """
 
-    def __init__(self, clock: Clock, dial: Callable[[str], grpc.Channel]) -> None:
+    def __init__(self, clock: Clock, dial: Callable[[str], HeartbeatChannel]) -> None:
         self.acknowledged_ms = 0
         """When the last acknowledged heartbeat was sent."""
         self._clock = clock
@@ -51,7 +59,7 @@ class HeartbeatThread:
         self._goes_on = green.native_lock()
         """A lock that is held until `close`."""
         self._goes_on.acquire()
-        self._channel: tuple[str, grpc.Channel] | None = None
+        self._channel: tuple[str, HeartbeatChannel] | None = None
         make = threading.Thread if green.library() is None else green.NativeThread
         self._thread = make(target=self._run, name="penstock-heartbeats", daemon=True)
         self._thread.start()
@@ -75,14 +83,18 @@ class HeartbeatThread:
                     snapshot_address = address = beat.address
                 sent_ms = now_ms
                 address = self._send(address, beat, now_ms)
+            elif beat.alive_ms > sent_ms:
+                self._close()  # nothing would answer the node's pings
         self._close()
+        green.end_hub()
 
     def _send(self, address: str, beat: HeartbeatSnapshot, now_ms: int) -> str:
         """Send a heartbeat. Return the address for the next one."""
         try:
-            stub = group_service_pb2_grpc.GroupServiceStub(self._channel_to(address))
-            timeout_s = None if is_set() else CALL_TIMEOUT_S  # on a replaced clock, the keepalive ends the call
-            stub.Heartbeat(pb.HeartbeatRequest.FromString(beat.request), timeout=timeout_s)
+            channel, cluster = self._channel_to(address)
+            channel.call(METHOD, beat.request, cluster.named, CALL_TIMEOUT_S)
+        except OSError:  # the process has no descriptor left for the channel's event loop
+            return address
         except grpc.RpcError as failure:
             # The event loop deals with all other errors when it runs again.
             error = error_of_call(cast(grpc.Call, failure), write=False)
@@ -94,7 +106,7 @@ class HeartbeatThread:
         self.acknowledged_ms = now_ms
         return address
 
-    def _channel_to(self, address: str) -> grpc.Channel:
+    def _channel_to(self, address: str) -> HeartbeatChannel:
         if self._channel is None or self._channel[0] != address:
             self._close()
             self._channel = (address, self._dial(address))
@@ -102,5 +114,5 @@ class HeartbeatThread:
 
     def _close(self) -> None:
         if self._channel is not None:
-            self._channel[1].close()
+            self._channel[1].channel.close()
             self._channel = None

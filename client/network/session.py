@@ -10,6 +10,7 @@ from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError
 from penstock.client.network import forks
 from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.channels import check_channels
 from penstock.client.network.connection import BrokerConnectionPool, parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.metadata import MetadataUpdater
@@ -24,7 +25,7 @@ from penstock.protocol.reasons import Reason
 def resolve_settings(
     bootstrap: str | Sequence[str], credentials: object, address_map: object, environment: Mapping[str, str]
 ) -> tuple[tuple[str, ...], grpc.ChannelCredentials | None]:
-    """Return the addresses and credentials for a session. Raises InvalidRequestError, and as `forks.check`."""
+    """Return the addresses and credentials for a session. Raises InvalidRequestError, and as `check_channels`."""
     pairs = address_map.items() if isinstance(address_map, Mapping) else [(None, None)] if address_map else []
     if not all(isinstance(one, str) for pair in pairs for one in pair):
         raise invalid(f'address_map is {address_map!r:.100}, not a dict like {{"node-1:9092": "localhost:9001"}}')
@@ -32,11 +33,11 @@ def resolve_settings(
         raise invalid(f"credentials is a {type(credentials).__name__}: pass what `penstock.client.tls` returns")
     if credentials is None:
         credentials = credentials_from(environment)
-    forks.check(credentials)
     try:
         addresses = agreed_addresses(parse_bootstrap(bootstrap), has_tls=credentials is not None, advice=NAME_THE_CA)
     except ValueError as error:
         raise invalid(str(error)) from None
+    check_channels(addresses, credentials)
     return addresses, credentials
 
 
@@ -57,7 +58,7 @@ class ClientSession:
     ) -> None:
         """Without credentials, the environment decides. For `waits_for_start`, see BrokerConnectionPool.
 
-        Raises ClientClosedError where a fork made clients impossible, and InvalidRequestError if the environment names
+        Raises as `check_channels`, and InvalidRequestError if the environment names
         certificates that cannot be used, or if an address and the credentials disagree about TLS.
         """
         addresses, credentials = resolve_settings(bootstrap, credentials, address_map, dependencies.environment)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from penstock.client.tasks import let_grpc_catch_up
+from penstock.client.tasks import let_loop_run
 
 TURN_MS = 25
 """A `send` yields when the event loop has not run for so long. Less would make the batches of a bulk load smaller."""
@@ -48,7 +48,7 @@ class CatchUp:
     async def wait(self, blocked_ms: float) -> None:
         """Let the producer work after a block of this length."""
         self._watch()  # first, so that other tasks do not wait for the same block
-        await let_grpc_catch_up()
+        await let_loop_run()
         if blocked_ms >= self._long_ms:
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(blocked_ms * SHARE, MOST_WAIT_MS) / 1000):

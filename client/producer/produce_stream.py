@@ -16,6 +16,7 @@ import grpc
 
 from penstock.client.clock import Clock
 from penstock.client.errors import OutcomeUnknownError, is_unknown
+from penstock.client.network.addressee import ClusterBoundChannel
 from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.failures import error_of_call
 from penstock.client.producer.accumulator import (
@@ -26,7 +27,7 @@ from penstock.client.producer.accumulator import (
     RequestBatch,
 )
 from penstock.client.producer.sequencing import InFlightBatch, InFlightBatchWindow
-from penstock.client.tasks import spawn
+from penstock.client.tasks import let_loop_run, spawn
 from penstock.protocol.backoff import Backoff
 from penstock.protocol.batch import ProducerStamp, serialized_head
 from penstock.protocol.errors import PenstockError
@@ -273,16 +274,16 @@ class LeaderProduceStream:
                 continue
             backoff.reset()
             self.trouble = None
-            error = await self._serve(open_call(connection.channel))
+            error = await self._serve(open_call(connection.channel), connection.addressed)
             self._owner.lost(self._take_all(), error, last_read(error, was_served=self._served))
             await self._clock.sleep_ms(backoff.next_ms())
 
-    async def _serve(self, call: Any) -> PenstockError:
+    async def _serve(self, call: Any, channel: ClusterBoundChannel) -> PenstockError:
         """Write and read until one of them ends. Return the error."""
         self._served = False
         status = StreamEndStatus(call)
         self._serving = spawn(self._read(call))
-        writer = spawn(self._write(call))
+        writer = spawn(self._write(call, channel))
         tasks = (self._serving, writer)
         self._finished.clear()
         try:
@@ -301,9 +302,13 @@ class LeaderProduceStream:
                 return error_of_call(await status.of(result), write=True)
         return OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, f"the stream to {self.address} ended without an answer")
 
-    async def _write(self, call: Any) -> None:
+    async def _write(self, call: Any, channel: ClusterBoundChannel) -> None:
         while True:
             await self._wake.wait()
+            if channel.is_behind:  # a batch that is written to a closed connection would have an unknown outcome
+                await let_loop_run()
+                if call.done():
+                    return
             self._wake.clear()
             while self._dirty and not self._is_disowned and self._may_send() and (request := self._collect()):
                 await call.write(request)

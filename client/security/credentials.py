@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Self, TypeAlias, TypeVar
 
+import certifi
 import grpc
 
 from penstock import _system
@@ -29,11 +30,11 @@ from penstock.protocol.certificate import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.text_files import FileError, read_pem, read_text
 
-# ---- The authorities that this machine trusts, as Python's module ssl finds them. gRPC has a list of its own.
+# ---- The authorities that this machine trusts, as Python's module ssl finds them.
 
 
 def system_authorities() -> bytes | None:
-    """Return the system's CA certificates in PEM, or None to let gRPC use its own list. Raises OSError."""
+    """Return the system's CA certificates in PEM, or None if it has none. Raises OSError."""
     paths = ssl.get_default_verify_paths()
     if paths.cafile:
         return Path(paths.cafile).read_bytes()
@@ -97,13 +98,22 @@ def presented_by(credentials: grpc.ChannelCredentials | None) -> ClientTlsSummar
 
 
 class FileCredentials(grpc.ChannelCredentials):
-    """Channel credentials read from files, as `tls` returns them. They never change: `renewed` makes others."""
+    """Channel credentials read from files, as `tls` returns them. They never change: `renewed` makes others.
+
+    The clients use `context` and `token`. As credentials of grpcio, they serve a program's own channels.
+    """
 
     def __init__(self, settings: CredentialSettings) -> None:
         self._settings = settings
         self._stamps = _stamps(settings)
-        credentials, self.presented = _load(settings)
+        self.context, credentials, self.presented = _load(settings)
+        self.context.check_hostname = False  # the channel checks it, by the rules of gRPC
+        self.context.set_alpn_protocols(["h2"])
         self.__dict__.update(vars(credentials))  # gRPC has no other way to subclass its credentials
+
+    def token(self) -> str:
+        """Return the present token, or "" if there is none. Raises InvalidRequestError."""
+        return token_of(self._settings)
 
     def renewed(self) -> Self:
         """Return credentials from the present files, or these if nothing has changed or a file cannot be used."""
@@ -117,7 +127,7 @@ class FileCredentials(grpc.ChannelCredentials):
 
 
 class _TokenAuthPlugin(grpc.AuthMetadataPlugin):
-    """The plugin that adds the token to the metadata of a call. gRPC calls it in a thread of its own."""
+    """The plugin that adds the token to the calls of a program's own channel. grpcio calls it in a thread."""
 
     def __init__(self, settings: CredentialSettings) -> None:
         self._settings = settings
@@ -131,17 +141,22 @@ class _TokenAuthPlugin(grpc.AuthMetadataPlugin):
             callback((("authorization", f"Bearer {token}"),), None)
 
 
-def _load(settings: CredentialSettings) -> tuple[grpc.ChannelCredentials, ClientTlsSummary]:
+def _load(settings: CredentialSettings) -> tuple[ssl.SSLContext, grpc.ChannelCredentials, ClientTlsSummary]:
     """Read and check all files."""
-    authorities = system_authorities() if settings.ca == SYSTEM else latest_first(_read(settings.ca), datetime.now(UTC))
-    if authorities is not None:
-        _check_authorities(settings.ca, authorities)
+    if settings.ca == SYSTEM:
+        authorities = system_authorities() or certifi.contents().encode()
+    else:
+        authorities = latest_first(_read(settings.ca), datetime.now(UTC))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in gRPC, an intermediate CA can be trusted by itself
+    _load_authorities(context, settings.ca, authorities)
     key = certificate = None
     until = ""
     if settings.certificate:
         key_file = settings.key or settings.certificate
         certificate, key = _read(settings.certificate), _read_key(key_file, settings.key_password)
-        _check_pair(settings.certificate, key_file, certificate, key)
+        _load_pair(context, settings.certificate, key_file, certificate, key)
         until = valid_until(certificate.decode("ascii", "ignore"))
     credentials = grpc.ssl_channel_credentials(authorities, key, certificate)
     if settings.token or settings.token_file:
@@ -149,22 +164,16 @@ def _load(settings: CredentialSettings) -> tuple[grpc.ChannelCredentials, Client
         credentials = grpc.composite_channel_credentials(
             credentials, grpc.metadata_call_credentials(_TokenAuthPlugin(settings))
         )
-    return credentials, ClientTlsSummary(
-        settings.ca, settings.certificate, until, next(iter(read_all(certificate or b"")), None)
+    return (
+        context,
+        credentials,
+        ClientTlsSummary(settings.ca, settings.certificate, until, next(iter(read_all(certificate or b"")), None)),
     )
 
 
 def https_context(settings: CredentialSettings) -> ssl.SSLContext:
     """Return the TLS context for a node's HTTP ports, with the CA and the certificate. Raises InvalidRequestError."""
-    _load(settings)  # for its checks
-    authorities = None if settings.ca == SYSTEM else latest_first(_read(settings.ca), datetime.now(UTC))
-    context = ssl.create_default_context(cadata=authorities.decode("ascii", "ignore") if authorities else None)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # gRPC is not strict either
-    if settings.certificate:
-        key = _read_key(settings.key or settings.certificate, settings.key_password)
-        with _system.private_file(_read(settings.certificate)) as chain, _system.private_file(key) as private:
-            context.load_cert_chain(chain, private)
-    return context
+    return _load(settings)[0]
 
 
 def token_of(settings: CredentialSettings) -> str:
@@ -206,21 +215,21 @@ def _read_with(reader: Callable[[Path], _T], path: str) -> _T:
         raise invalid(text) from error
 
 
-def _check_authorities(name: str, pem: bytes) -> None:
+def _load_authorities(context: ssl.SSLContext, name: str, pem: bytes) -> None:
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode("ascii", "ignore"))
+        context.load_verify_locations(cadata=pem.decode("ascii", "ignore"))
     except (ssl.SSLError, ValueError) as error:  # ValueError: it is empty
         raise invalid(f"{name} has no certificate of a CA in the format PEM") from error
     if name != SYSTEM and (problem := problem_of_authorities(pem)):
         raise invalid(f"{name} {problem}")
 
 
-def _check_pair(certificate: str, key: str, certificate_pem: bytes, key_pem: bytes) -> None:
+def _load_pair(context: ssl.SSLContext, certificate: str, key: str, certificate_pem: bytes, key_pem: bytes) -> None:
     if problem := problem_of_chain(certificate_pem):
         raise invalid(f"{certificate} {problem}")
     try:
         with _system.private_file(certificate_pem) as chain, _system.private_file(key_pem) as private:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, private, password="")  # no password prompt
+            context.load_cert_chain(chain, private, password="")  # no password prompt
     except ssl.SSLError as error:
         if problem := problem_of_strength(error) or problem_of_order(certificate_pem):
             raise invalid(f"{certificate} {problem}") from error

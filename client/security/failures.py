@@ -1,7 +1,7 @@
 """Explains why TLS fails between a client and a broker, in words that say what to change. No IO.
 
-gRPC only passes on the message of its TLS library, which differs between versions. A broker that refuses a client gives
-no reason.
+A channel only passes on the message of its TLS library, which differs between libraries and versions. A broker that
+refuses a client gives no reason.
 """
 
 import re
@@ -29,7 +29,7 @@ OTHERS = ClientTlsSummary("the credentials", "the client's certificate", "")
 NAME_THE_CA = "Name the CA that signed its certificate: PENSTOCK_TLS_CA=FILE, --tls-ca FILE, or credentials=tls(FILE)"
 _CLOSES = "it closes the connection after the handshake of TLS. Probably"
 """The symptom of a refused client. A proxy whose brokers are down shows it too."""
-_CLOSED = re.compile(r"socket closed|reset by peer|broken pipe", re.IGNORECASE)
+_CLOSED = re.compile(r"socket closed|reset by peer|broken pipe|rules of HTTP/2", re.IGNORECASE)
 _UNLOADED = re.compile(r"security handshaker|empty address list", re.IGNORECASE)
 _TLS = re.compile(
     r"handshake failed|verification check failed|security handshaker|peer name|empty address list", re.IGNORECASE
@@ -37,7 +37,7 @@ _TLS = re.compile(
 
 
 def was_closed(text: str) -> bool:
-    """Whether a broker closed the connection, from what gRPC says."""
+    """Whether a broker closed the connection, or has answered with something else than HTTP/2, such as an alert."""
     return bool(_CLOSED.search(text))
 
 
@@ -74,7 +74,7 @@ def refused_client(presented: ClientTlsSummary | None) -> str:
 
 
 def _refused_broker(details: str, host: str, ca: str) -> str:
-    if "wrong_version_number" in details:
+    if re.search("wrong_version_number|record_layer_failure", details):
         return "it does not use TLS. Connect without credentials and without PENSTOCK_TLS_ variables"
     if "certificate has expired" in details:
         return "the broker's certificate has expired, or that of a CA above it, which may be in this client's CA file"

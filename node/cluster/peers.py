@@ -8,9 +8,7 @@ from typing import NamedTuple, cast
 
 import grpc
 
-from penstock.node.network.loop_grpc.channel import LoopChannel
-from penstock.node.network.loop_grpc.dialing import connect_by_name
-from penstock.node.network.loop_grpc.options import PENDING_CALLS
+from penstock.node.network.lookups import connect_by_name, in_lookup_thread
 from penstock.node.network.tls.credentials import channel_context
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
@@ -24,6 +22,8 @@ from penstock.protocol.keepalive import (
     overridden,
 )
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
+from penstock.protocol.loop_grpc.channel import LoopChannel
+from penstock.protocol.loop_grpc.options import PENDING_CALLS
 from penstock.raft.addressee import IdentityCheckedPeerChannel, NodeAddressee, addressed
 from penstock.raft.metadata.image import MetadataImage
 
@@ -86,7 +86,7 @@ def channel_to(
     options = overridden(CHANNEL_OPTIONS, overrides)
     if on_loop:
         tls = None if credentials is None else channel_context(credentials)
-        return cast("grpc.aio.Channel", LoopChannel(endpoint, tls, options))
+        return cast("grpc.aio.Channel", LoopChannel(endpoint, tls, options, in_lookup_thread))
     if credentials is None:
         return grpc.aio.insecure_channel(grpc_target(str(endpoint)), options)
     return grpc.aio.secure_channel(grpc_target(canonical(str(endpoint))), credentials, options)

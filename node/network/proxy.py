@@ -11,7 +11,7 @@ import socket
 from functools import partial
 from typing import cast
 
-from penstock.node.network.loop_grpc.dialing import connect_by_name
+from penstock.node.network.lookups import connect_by_name
 from penstock.node.network.origins import begin_passing, end_passing
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.address import unmapped

@@ -22,7 +22,6 @@ import grpc
 from penstock._build import commit
 from penstock.client.backup.locations.object_store import ObjectStore, open_store
 from penstock.node.cluster.peers import channel_to, consensus_channel, refuses
-from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
 from penstock.node.partitions.scrub import findings
 from penstock.node.process.clean_stop import CleanShutdownFile
@@ -31,6 +30,7 @@ from penstock.node.process.usage import open_files
 from penstock.node.schemas.checker import SchemaChecker, SchemaCheckerProcess
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.protocol.http2.library import MissingLibraryError, load_nghttp2
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
 from penstock.storage import Committer, Outcome, Store, StoreOptions, Write, Writer

@@ -4,7 +4,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from penstock.client.network.dependencies import dial
+from penstock.client.network.channels import dial
 
 
 class TokenChannel:

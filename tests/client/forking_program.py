@@ -21,7 +21,7 @@ from penstock import _system
 from penstock.client import PenstockError, TopicPartition, tls
 from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.network import forks
-from penstock.client.network.dependencies import dial
+from penstock.client.network.channels import dial
 from penstock.v1.cluster_service_pb2 import GetMetadataRequest
 from penstock.v1.cluster_service_pb2_grpc import ClusterServiceStub
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import penstock
 from penstock._build import commit
 from penstock.client import blocking
-from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
+from penstock.protocol.http2.library import MissingLibraryError, load_nghttp2
 
 PACKAGE = Path(penstock.__file__).parent
 VALUES = [b"record %d" % number for number in range(1000)]

@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
-from penstock.node.network.loop_grpc.calls import ClientCall, Codec
-from penstock.node.network.loop_grpc.channel import _ClientConnection
-from penstock.node.network.loop_grpc.headers import request_block
-from penstock.node.network.loop_grpc.messages import Inbox
-from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.services.rpc.server import new_server
+from penstock.protocol.loop_grpc.calls import ClientCall, Codec
+from penstock.protocol.loop_grpc.channel import _ClientConnection
+from penstock.protocol.loop_grpc.headers import request_block
+from penstock.protocol.loop_grpc.messages import Inbox
+from penstock.protocol.loop_grpc.options import limits_of
 from tests.fuzz.damage import damaged
 from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends

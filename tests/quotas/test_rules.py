@@ -4,8 +4,8 @@ import pytest
 
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, check_limits, rules_for
-from penstock.node.network.addresses import address_of
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.ip_addresses import address_of
 from penstock.raft.metadata.quotas import EACH, QuotaEntity
 
 ALICE_APP = QuotaEntity("alice", "app")

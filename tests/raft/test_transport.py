@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.node.cluster.peers import consensus_channel
-from penstock.node.network.loop_grpc import dialing
 from penstock.node.services.rpc.addressee_check import at_both_paths
+from penstock.protocol.loop_grpc import dialing
 from penstock.raft import messages, transport
 from penstock.raft.addressee import wrong_addressee
 from penstock.raft.journal_records import JournalIdentity, RaftLogEntry

@@ -18,12 +18,12 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
 from penstock.client.local.ports import free_ports
-from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.process.event_loop import NodeEventLoop
 from penstock.node.services.rpc.server import LOOPBACK, GrpcListener, new_server
 from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import ClientTlsSettings
+from penstock.protocol.http2.library import MissingLibraryError, load_nghttp2
 from tests.certificates import Authority
 from tests.suites import running
 from tests.suites.results import Outcome, Result

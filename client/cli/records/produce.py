@@ -44,7 +44,7 @@ from penstock.client.cli.settings import Settings, command
 from penstock.client.date_formats import DateError, parse_zone
 from penstock.client.producer.options import ProducerOptions
 from penstock.client.schemas.field_values import EpochUnit, Notation, Point
-from penstock.client.tasks import let_grpc_catch_up
+from penstock.client.tasks import let_loop_run
 from penstock.protocol.reasons import Outcome
 
 # ---- Sends entries of an input to a topic, and counts what became of them.
@@ -215,7 +215,7 @@ class ConsoleProducer:
                     await producer.wait_for_room()
                 self.tally.sent += 1
                 self.tally.last_line = entry.line
-            await (producer.wait_for_room() if producer.must_wait() else let_grpc_catch_up())
+            await (producer.wait_for_room() if producer.must_wait() else let_loop_run())
             if self._size is not None and self.tally.failed_in_a_row >= MAX_FAILURES:
                 text = f"stopped reading after {MAX_FAILURES:,} records failed in a row"
                 raise InputStoppedError(text, self.tally.first_failed)

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 
 from penstock.node.guard.access.call_rules import CLUSTER_NAME
-from penstock.node.network.addresses import address_of, is_same_host
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.ip_addresses import address_of, is_same_host
 from penstock.protocol.limits import MAX_USER_NAME
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import ANY, AclInfo

@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
 
 from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER, CallerIdentity
-from penstock.node.network.addresses import is_same_host
 from penstock.protocol.dead_letter_rules import origin_topic
+from penstock.protocol.ip_addresses import is_same_host
 from penstock.raft.metadata.access import ANY, ANYONE, AccessControlImage, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.network.addresses import address_of
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.ip_addresses import address_of
 from penstock.protocol.limits import MAX_QUOTA_CHANGES, MAX_USER_NAME
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.quotas import EACH, Limits, QuotaEntity, QuotaTable, entity_record

@@ -1,4 +1,4 @@
-"""gRPC on the event loop: a server and a channel with the part of grpc.aio's interface that nodes use (ADR 56).
+"""gRPC on the event loop: a server with the part of grpc.aio's interface that nodes use (ADR 56).
 
-Handlers, stubs, interceptors, options and errors are grpcio's. The wire format is that of "gRPC over HTTP2".
+Handlers, interceptors, options and errors are grpcio's. The channel is in `protocol.loop_grpc`.
 """

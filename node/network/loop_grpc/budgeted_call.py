@@ -12,8 +12,6 @@ from typing import Any, Protocol, cast
 import grpc
 
 from penstock.node.network.budget import ConnectionAccount
-from penstock.node.network.http2.connection import Http2Connection
-from penstock.node.network.loop_grpc.headers import DETAILS_KEY, Code, Request
 from penstock.node.network.loop_grpc.memory import (
     CHECK_S,
     FIRST_WINDOW_BYTES,
@@ -26,13 +24,15 @@ from penstock.node.network.loop_grpc.memory import (
     Holder,
     ReservationPool,
 )
-from penstock.node.network.loop_grpc.options import GrpcLimits
 from penstock.node.network.loop_grpc.served_call import Caller, ServedCall
-from penstock.node.network.loop_grpc.stream import LOOP_DECOMPRESS_BYTES
 from penstock.node.network.loop_grpc.whole_calls import CallAdmission
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.http2.connection import Http2Connection
 from penstock.protocol.keepalive import WINDOW_BYTES
+from penstock.protocol.loop_grpc.headers import DETAILS_KEY, Code, Request
+from penstock.protocol.loop_grpc.options import GrpcLimits
+from penstock.protocol.loop_grpc.stream import LOOP_DECOMPRESS_BYTES
 from penstock.protocol.reasons import Reason
 
 CALL_BYTES = 8 << 10

@@ -3,21 +3,13 @@
 import asyncio
 import ssl
 from typing import Any
-from urllib.parse import quote
 
-from penstock.node.network.addresses import address_of
 from penstock.node.network.loop_grpc.served_call import Caller
 from penstock.node.network.tls.subject import PEM_KEY
-from penstock.protocol.address import unmapped
+from penstock.protocol.ip_addresses import address_of, address_uri
 
 _NAMES = frozenset({"DNS", "URI", "email", "IP Address"})
 """The kinds of subject alternative names that grpcio reports."""
-
-
-def address_uri(host: str, port: int) -> str:
-    """Return gRPC's name of an IP address with a port: ipv4:127.0.0.1:5000, ipv6:%5B::1%5D:5000."""
-    host = unmapped(host)
-    return f"ipv6:{quote(f'[{host}]', ':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"
 
 
 def caller_of(transport: asyncio.BaseTransport, *, is_secure: bool) -> Caller:

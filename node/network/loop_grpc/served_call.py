@@ -13,8 +13,10 @@ from typing import Any, NamedTuple, NoReturn, Self
 import grpc
 from grpc._cython import cygrpc  # type: ignore[attr-defined]  # a compiled module without types
 
-from penstock.node.network.http2.connection import ErrorCode, Http2Connection
-from penstock.node.network.loop_grpc.headers import (
+from penstock.node.process.threads import Work, in_thread
+from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.http2.session import ErrorCode
+from penstock.protocol.loop_grpc.headers import (
     OK,
     RESPONSE,
     Code,
@@ -25,9 +27,9 @@ from penstock.node.network.loop_grpc.headers import (
     metadata_block,
     status_block,
 )
-from penstock.node.network.loop_grpc.messages import ENCODINGS
-from penstock.node.network.loop_grpc.options import GrpcLimits
-from penstock.node.network.loop_grpc.stream import MessageStream
+from penstock.protocol.loop_grpc.messages import ENCODINGS, decompress
+from penstock.protocol.loop_grpc.options import GrpcLimits
+from penstock.protocol.loop_grpc.stream import MessageStream
 
 _log = logging.getLogger(__name__)
 
@@ -293,6 +295,9 @@ class ServedCall(MessageStream):
     def _overflow_code(self) -> grpc.StatusCode:
         """Return the status for an overflow, bearing in mind that clients take RESOURCE_EXHAUSTED for "no effect"."""
         return Code.UNAVAILABLE if self._has_read else Code.RESOURCE_EXHAUSTED
+
+    async def _decompress_large(self, message: bytes, max_bytes: int) -> bytes | None:
+        return await in_thread(Work.DECOMPRESS, decompress, message, self._encoding, max_bytes)
 
     def _may_send(self) -> bool:
         return not self._has_ended

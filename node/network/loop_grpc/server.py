@@ -20,10 +20,22 @@ import grpc
 
 from penstock.node.network.accepted_tls import TINY_READ_BYTES
 from penstock.node.network.budget import NO_PROMISE, REQUEST_US, ConnectionAccount, NodeBudget, Promise
-from penstock.node.network.http2.connection import ALL_FRAMES, LINGER_S, PING_ACK, ErrorCode, Http2Connection
 from penstock.node.network.loop_grpc.budgeted_call import CALL_BYTES, BudgetedCall
 from penstock.node.network.loop_grpc.callers import caller_of
-from penstock.node.network.loop_grpc.headers import (
+from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemory
+from penstock.node.network.loop_grpc.quiet import QuietConnection, QuietFrames, QuietPort
+from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
+from penstock.node.network.loop_grpc.whole_calls import MAX_CALLS, AdmittedHeaders, CallAdmission, WholeCall, WholeCalls
+from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
+from penstock.node.network.tls.protocol_detection import DetectedProtocol
+from penstock.node.process.shares import has_room, with_headroom
+from penstock.protocol.address import Address, unmapped
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.http2.connection import ALL_FRAMES, LINGER_S, Http2Connection
+from penstock.protocol.http2.library import nghttp2_session
+from penstock.protocol.http2.session import PING_ACK, ErrorCode
+from penstock.protocol.keepalive import ChannelOptions
+from penstock.protocol.loop_grpc.headers import (
     MALFORMED,
     RESPONSE,
     CallError,
@@ -34,17 +46,7 @@ from penstock.node.network.loop_grpc.headers import (
     split_timeout,
     status_block,
 )
-from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemory
-from penstock.node.network.loop_grpc.options import limits_of
-from penstock.node.network.loop_grpc.quiet import QuietConnection, QuietFrames, QuietPort
-from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
-from penstock.node.network.loop_grpc.whole_calls import MAX_CALLS, AdmittedHeaders, CallAdmission, WholeCall, WholeCalls
-from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
-from penstock.node.network.tls.protocol_detection import DetectedProtocol
-from penstock.node.process.shares import has_room, with_headroom
-from penstock.protocol.address import Address, unmapped
-from penstock.protocol.errors import PenstockError
-from penstock.protocol.keepalive import ChannelOptions
+from penstock.protocol.loop_grpc.options import limits_of
 from penstock.protocol.reasons import Reason
 
 HANDLERS_PER_STREAM = 2
@@ -305,7 +307,7 @@ class _ServerConnection(Http2Connection):
     )
 
     def __init__(self, server: LoopServer, *, is_secure: bool = False, promise: Promise = FIRST_CALL) -> None:
-        super().__init__(server.limits.connection, is_server=True)
+        super().__init__(server.limits.connection, partial(nghttp2_session, is_server=True))
         self._server, self._memory = server, server.admission.memory
         self._is_secure, self._promise = is_secure, promise
         self._caller: Caller

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, Protocol
 
 import grpc
 
-from penstock.node.network.http2.connection import Http2Connection
-from penstock.node.network.loop_grpc.headers import OK, RESPONSE, Code, Pairs, Request, metadata_block, status_block
-from penstock.node.network.loop_grpc.messages import PREFIX, PREFIX_BYTES
+from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.loop_grpc.headers import OK, RESPONSE, Code, Pairs, Request, metadata_block, status_block
+from penstock.protocol.loop_grpc.messages import PREFIX, PREFIX_BYTES
 
 MAX_BYTES = 8 << 10
 MAX_CALLS = 2_048

@@ -15,7 +15,6 @@ import grpc
 
 from penstock import _system
 from penstock.node.network.tls.checks import end_of, loses_its_issuer, needed_of, roots_of, shake_hands
-from penstock.node.network.tls.names import is_valid_for
 from penstock.node.process.clock import agreed_ms
 from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings
 from penstock.protocol.certificate import (
@@ -30,6 +29,7 @@ from penstock.protocol.certificate import (
     problem_of_usage,
     read_all,
 )
+from penstock.protocol.certificate_names import is_valid_for
 from penstock.protocol.connecting import tls_reason
 from penstock.protocol.text_files import FileError, read_pem
 

@@ -12,11 +12,11 @@ import grpc
 from penstock.node.network.handlers import guarded
 from penstock.node.network.loop_grpc.served_call import Caller
 from penstock.node.network.origins import host_of
-from penstock.node.network.tls.names import is_named
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.tls import PeerTlsSettings
+from penstock.protocol.certificate_names import is_named
 
 _log = logging.getLogger(__name__)
 

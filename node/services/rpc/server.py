@@ -12,7 +12,6 @@ import grpc
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
-from penstock.node.network.loop_grpc.options import PENDING_CALLS
 from penstock.node.network.loop_grpc.server import LoopServer, ServerTls
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTls
@@ -25,6 +24,7 @@ from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import FIXED_WINDOW, ChannelOptions, keepalive_options, overridden
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
+from penstock.protocol.loop_grpc.options import PENDING_CALLS
 from penstock.v1 import (
     access_service_pb2,
     backup_service_pb2,

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import grpc
 
 from penstock.node.network.handlers import changed
-from penstock.node.network.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.reasons import Reason
 
 _log = logging.getLogger(__name__)

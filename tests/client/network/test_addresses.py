@@ -4,10 +4,10 @@ import pytest
 
 from penstock.client import Consumer, InvalidRequestError, Producer, blocking
 from penstock.client.cli.options import address_mapping
+from penstock.client.network.channels import ClientChannel, dial
 from penstock.client.network.connection import parse_bootstrap
-from penstock.client.network.dependencies import dial
-from penstock.client.network.grpc_copy import GrpcLibrary
 from penstock.protocol.address import agreed_addresses, grpc_target
+from penstock.protocol.loop_grpc import dialing
 from tests.client.reference_server import Cluster
 from tests.refusing import REFUSING
 
@@ -101,10 +101,22 @@ def test_settings_of_the_wrong_type_are_named(settings):
 
 
 @pytest.mark.parametrize("host", ["dns", "unix", "unix-abstract", "ipv4", "ipv6", "xds", "vsock"])
-def test_a_host_may_have_the_name_of_a_resolver(host: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(GrpcLibrary, "aio_channel", lambda _, target, *__: target)
+async def test_a_host_may_have_the_name_of_a_resolver(host: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+    monkeypatch.setenv("grpc_proxy", "")
+    monkeypatch.setattr(dialing, "_look_up", lambda address: asked.append(address) or [])
     (address,) = agreed(f"{host}:9092", has_tls=False)
-    assert dial(address, None, ()) == f"dns:///{host}:9092"
+    async with dial(address, None, ()) as channel:
+        await channel.unary_unary("/t.T/Echo")(b"").code()
+    assert set(asked) == {(host, 9092)}
+    assert grpc_target(address) == f"dns:///{host}:9092"
+
+
+@pytest.mark.parametrize("resolver", ["dns:///", "dns:", "ipv4:"])
+async def test_a_resolver_may_precede_an_address(cluster: Cluster, resolver: str) -> None:
+    async with dial(resolver + cluster.brokers[1].address, None, ()) as channel:
+        assert isinstance(channel, ClientChannel)
+        await channel.channel_ready()
 
 
 @pytest.mark.parametrize("address", ["a.example:1", "127.0.0.1:1", "[::1]:1", "dns:///a:1", "dns:a:1", "ipv6:[::1]:1"])

@@ -13,7 +13,8 @@ import pytest
 
 from penstock.client import Admin, Consumer, Producer
 from penstock.client.clock import SystemClock
-from penstock.client.network.dependencies import ChannelOptions, ClientDependencies, dial
+from penstock.client.network.channels import ChannelOptions, dial
+from penstock.client.network.dependencies import ClientDependencies
 from tests.client.reference_server import Cluster
 
 pytestmark = pytest.mark.long
@@ -24,6 +25,7 @@ OF_THE_MACHINE = {
     "exits.py",
     "lazy.py",
     "log_relay.py",
+    "network/channels.py",
     "network/dependencies.py",
     "network/heartbeat_thread.py",
     "network/forks.py",
@@ -52,9 +54,8 @@ BESIDE_THE_LOOP = (
 )
 """These use threads, processes or sockets: folders of backups, the deduplication store, handlers, the blocking clients
 and Celery's transport on them, programs, and what a mirror reads of other systems."""
-WITHOUT_EFFECT = {("tables/avro.py", "secrets.token_bytes"), ("green.py", "threading.Thread")}
-"""No result depends on what these calls return. These bytes only separate the values in a decoder's buffer. The
-thread is one that grpcio itself asks for."""
+WITHOUT_EFFECT = {("tables/avro.py", "secrets.token_bytes")}
+"""No result depends on what these calls return. These bytes only separate the values in a decoder's buffer."""
 FORBIDDEN = (
     "time.",
     "random.",

@@ -4,14 +4,11 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
 
-import grpc
 import pytest
 
 from penstock.client import Admin
 from penstock.client.errors import RefusedError
-from penstock.client.network.connection import BrokerConnectionPool
-from penstock.client.network.connection_errors import EXCEPTIONS, VARIABLES, proxy_for
-from penstock.client.network.dependencies import dial
+from penstock.client.network.http_proxy import EXCEPTIONS, VARIABLES, proxy_for
 from tests.client.reference_server import Cluster
 
 pytestmark = pytest.mark.long
@@ -87,15 +84,13 @@ def test_this_machine_is_reached_directly(address: str) -> None:
 async def test_brokers_on_this_machine_are_reached_in_spite_of_a_dead_proxy(cluster: Cluster, dead: str) -> None:
     async with Admin(cluster.bootstrap()) as admin:
         assert await admin.list_topics() == []
-    with BrokerConnectionPool(None, dial).dial_blocking(cluster.bootstrap().split(",")[0]) as channel:
-        await asyncio.to_thread(grpc.channel_ready_future(channel).result, 60)
 
 
 async def test_an_error_names_a_proxy_that_is_dead(dead: str) -> None:
     async with Admin(BROKER) as admin:
         with pytest.raises(RefusedError) as caught:
             await admin.list_topics()
-    text = str(caught.value).replace(" (111)", "")  # gRPC before 1.81
+    text = str(caught.value)
     proxy = f"the HTTP proxy {dead}, which http_proxy names"
     advice = "to connect directly, add broker.test to no_proxy"
     assert text.endswith(f"cannot connect to {BROKER} through {proxy}: Connection refused; {advice}")

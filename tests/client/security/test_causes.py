@@ -1,6 +1,7 @@
 """Each way to get TLS wrong between a client and a broker has an error that names it."""
 
 from pathlib import Path
+from socket import AF_INET
 from typing import Any
 
 import grpc
@@ -9,18 +10,15 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from penstock.client import Admin, InvalidRequestError, tls
 from penstock.client.errors import TlsError
-from penstock.client.network.connection_errors import ConnectionPath, refused_by_tls
 from penstock.client.security import probe
 from penstock.protocol.connecting import plain_reason
-from tests import grpcio
+from penstock.protocol.loop_grpc import dialing
 from tests.access.issuer import CLIENTS, EXPIRED, NO_SIGNATURES, NOT_BEGUN, SERVERS, Issued, issue
 from tests.certificates import Authority
 from tests.client.network.test_refused import hasty
 from tests.client.reference_server import reference_cluster
 
 pytestmark = pytest.mark.long
-
-OF_THE_LAST_ADDRESS = "failed to connect to all addresses; last error: UNKNOWN: ipv6:%5B::1%5D:1: Connection refused"
 
 
 @pytest.fixture
@@ -72,26 +70,29 @@ async def test_an_expired_root_before_its_renewal(root: Issued, tmp_path: Path) 
         reference_cluster(1, serving(root)) as cluster,
         Admin(cluster.bootstrap(), credentials=credentials) as admin,
     ):
-        if grpcio.VERSION >= (1, 85):
-            assert await admin.list_topics() == []
-        else:  # These versions try only the first root of a name.
-            with pytest.raises(TlsError, match="has expired, or that of a CA above it, which may be in this client's"):
-                await admin.list_topics()
+        assert await admin.list_topics() == []
 
 
-async def test_an_address_without_a_broker_does_not_hide_the_cause(root: Issued, tmp_path: Path) -> None:
+@pytest.mark.parametrize("hosts", [("127.0.0.1", "127.0.0.2"), ("127.0.0.2", "127.0.0.1")])
+async def test_an_address_without_a_broker_does_not_hide_the_cause(root: Issued, tmp_path, monkeypatch, hosts) -> None:
     authority = Authority(tmp_path)
     files = authority.issue("node", "localhost")
     served = grpc.ssl_server_credentials([(files.key.read_bytes(), files.certificate.read_bytes())])
+    monkeypatch.setattr(
+        dialing, "_look_up", lambda at: [dialing.ResolvedAddress(AF_INET, (one, at.port)) for one in hosts]
+    )
 
-    async def told(address: str, credentials: grpc.ChannelCredentials | None) -> str:
-        return str(await refused_by_tls(address, ConnectionPath(address, None, credentials), OF_THE_LAST_ADDRESS))
+    async def topics(credentials: grpc.ChannelCredentials | None) -> list[Any]:
+        admin = Admin(cluster.bootstrap().replace("127.0.0.1", "localhost"), credentials=credentials)
+        hasty(admin)
+        async with admin:
+            return await admin.list_topics()
 
     async with reference_cluster(1, served) as cluster:
-        address = cluster.bootstrap().replace("127.0.0.1", "localhost")
-        assert "was not signed by" in await told(address, tls(root.path))
-        assert "it uses TLS, and this client does not" in await told(address, None)
-        assert await told(address, tls(authority.path)) == "None"  # it has just started
+        with pytest.raises(TlsError, match="was not signed by"):
+            await topics(tls(root.path))
+        with pytest.raises(TlsError, match="it uses TLS, and this client does not"):
+            await topics(None)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from penstock import __version__
 from penstock._build import commit, with_commit
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
-from penstock.client.network.connection_errors import DIRECT
+from penstock.client.network.http_proxy import DIRECT
 from penstock.v1.backup_service_pb2 import RestoreBatchesRequest
 from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
 from tests.cluster.conftest import CALM

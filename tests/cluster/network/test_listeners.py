@@ -17,8 +17,8 @@ from penstock.client.local import cluster as local
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_config
 from penstock.client.local.ports import free_ports
 from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.network.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.errors import from_status
+from penstock.protocol.loop_grpc.headers import DETAILS_KEY
 from penstock.v1 import cluster_service_pb2, consumer_service_pb2, group_service_pb2, queue_service_pb2
 from penstock.v1.cluster_service_pb2_grpc import ClusterServiceStub
 from penstock.v1.common_pb2 import ACKS_ALL, ISOLATION_READ_COMMITTED

@@ -9,8 +9,8 @@ import grpc
 import pytest
 
 from penstock.client import Admin, Producer
+from penstock.client.network.channels import dial
 from penstock.client.network.connection import BrokerConnectionPool
-from penstock.client.network.dependencies import dial
 from penstock.v1 import consumer_service_pb2, consumer_service_pb2_grpc
 
 pytestmark = pytest.mark.long

@@ -6,7 +6,7 @@ from dataclasses import replace
 import grpc
 
 from penstock.client import blocking
-from penstock.client.network.dependencies import dial
+from penstock.client.network.channels import dial
 from penstock.protocol.calls import from_call
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub

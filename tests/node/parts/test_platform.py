@@ -5,8 +5,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from penstock.node.network.loop_grpc.channel import LoopChannel
 from penstock.node.parts.platform import HostPlatform
+from penstock.protocol.loop_grpc.channel import LoopChannel
 from penstock.raft.cluster import RaftConfig
 from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.machine import MetadataStateMachine

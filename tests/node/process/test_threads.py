@@ -22,7 +22,7 @@ READ = Work.READ.value
 NODE = Path(threads.__file__).parents[1]
 OTHER_WAYS = {
     r"to_thread|run_in_executor|PoolExecutor|\b(Thread|Timer)\(": ["process/threads.py"],
-    r"getaddrinfo\(|getnameinfo\(|gethostbyname|getfqdn": ["network/loop_grpc/dialing.py", "network/tls/port.py"],
+    r"getaddrinfo\(|getnameinfo\(|gethostbyname|getfqdn": ["network/tls/port.py"],
     r"open_connection\(|create_connection\((?!.*sock=)": [],
 }
 """What runs work in a thread or looks up a name, and the files that may use it. Ports open before a node serves."""

@@ -17,7 +17,8 @@ from penstock.client import (
     UnknownPartitionError,
     UnknownTopicError,
 )
-from penstock.client.network.dependencies import ChannelOptions, ClientDependencies
+from penstock.client.network.channels import ChannelOptions
+from penstock.client.network.dependencies import ClientDependencies
 from penstock.protocol.reasons import Reason
 from tests.simulation.cluster.clocks import EPOCH_S
 from tests.simulation.cluster.history import History, Outcome

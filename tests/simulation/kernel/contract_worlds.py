@@ -12,11 +12,12 @@ import grpc
 import uvloop
 
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
-from penstock.node.network.loop_grpc.channel import LoopChannel
+from penstock.node.network.lookups import in_lookup_thread
 from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.services.rpc.server import SERVER_OPTIONS
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.protocol.address import Address
+from penstock.protocol.loop_grpc.channel import LoopChannel
 from tests import waiting
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.network import Network
@@ -71,7 +72,7 @@ class RealWorld:
     def channel(self) -> Any:
         address = Address("127.0.0.1", self._port)
         if self._is_channel_on_loop:
-            channel: Any = LoopChannel(address, None, CHANNEL_OPTIONS)
+            channel: Any = LoopChannel(address, None, CHANNEL_OPTIONS, in_lookup_thread)
         else:
             channel = grpc.aio.insecure_channel(str(address), CHANNEL_OPTIONS)
         self._channels.append(channel)

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.network.loop_grpc import dialing
 from penstock.node.process.clock import loop_s
+from penstock.protocol.loop_grpc import dialing
 from tests.node.services.records.test_publish_fates import in_virtual_time
 
 

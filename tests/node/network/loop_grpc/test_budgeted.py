@@ -16,7 +16,6 @@ import pytest
 from penstock.client.local.ports import free_ports
 from penstock.node.network import budget
 from penstock.node.network.budget import NodeBudget
-from penstock.node.network.http2.connection import FULL_OUTPUT_BYTES
 from penstock.node.network.loop_grpc import budgeted_call
 from penstock.node.network.loop_grpc import memory as limits
 from penstock.node.network.loop_grpc import server as server_module
@@ -27,6 +26,7 @@ from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.http2.session import FULL_OUTPUT_BYTES
 from penstock.protocol.reasons import Reason
 from tests.certificates import Authority
 from tests.nghttp2 import needs_nghttp2

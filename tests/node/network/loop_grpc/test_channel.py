@@ -16,13 +16,13 @@ from cryptography import x509
 
 from penstock.client.local.ports import free_ports
 from penstock.node.cluster.peers import channel_to
-from penstock.node.network.loop_grpc import channel as module
-from penstock.node.network.loop_grpc import dialing
 from penstock.node.network.tls.credentials import InterNodeTls
 from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.tls import PeerTlsSettings
 from penstock.protocol.address import Address
 from penstock.protocol.connecting import plain_reason
+from penstock.protocol.loop_grpc import channel as module
+from penstock.protocol.loop_grpc import dialing
 from tests import grpcio
 from tests.certificates import Authority
 from tests.nghttp2 import LIBRARIES, needs_nghttp2

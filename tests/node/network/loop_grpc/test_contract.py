@@ -10,11 +10,11 @@ import grpc
 import pytest
 
 from penstock.node.cluster.peers import AT_PEER_LISTENER
-from penstock.node.network.loop_grpc.options import HELD_MESSAGES
 from penstock.node.network.origins import host_of
 from penstock.node.services.rpc.server import MAX_STREAMS_PER_CONNECTION
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import WINDOW_BYTES
+from penstock.protocol.loop_grpc.options import HELD_MESSAGES
 from tests.nghttp2 import LIBRARIES, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import code_of, raw_client, serving

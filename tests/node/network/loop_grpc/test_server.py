@@ -14,13 +14,13 @@ import grpc
 import pytest
 
 from penstock.client.local.ports import free_ports
-from penstock.node.network.http2 import connection as http2
 from penstock.node.network.loop_grpc import server as module
-from penstock.node.network.loop_grpc.options import HELD_MESSAGES, limits_of
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.tls import ClientTlsSettings
 from penstock.protocol.address import Address
+from penstock.protocol.http2 import connection as http2
+from penstock.protocol.loop_grpc.options import HELD_MESSAGES, limits_of
 from tests.certificates import Authority
 from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.network.tls.names import is_named, is_valid_for
+from penstock.protocol.certificate_names import is_named, is_valid_for
 
 pytestmark = pytest.mark.long
 

@@ -10,11 +10,11 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.services.rpc import server as module
 from penstock.node.services.rpc.server import PUBLIC_SERVICES, GrpcHealthStatus, new_server
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.keepalive import overridden
+from penstock.protocol.loop_grpc.options import limits_of
 from tests.nghttp2 import LIBRARIES
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

@@ -2,6 +2,9 @@
 
 import ipaddress
 from functools import lru_cache
+from urllib.parse import quote
+
+from penstock.protocol.address import unmapped
 
 REMEMBERED = 10_000
 """How many parsed addresses are cached. Parsing is slow enough to matter where all rules are compared."""
@@ -26,3 +29,9 @@ def address_of(host: str) -> str | None:
 def is_same_host(one: str, other: str) -> bool:
     """Whether these are the same address, or else the same text."""
     return (address_of(one) or one) == (address_of(other) or other)
+
+
+def address_uri(host: str, port: int) -> str:
+    """Return gRPC's name of an IP address with a port: ipv4:127.0.0.1:5000, ipv6:%5B::1%5D:5000."""
+    host = unmapped(host)
+    return f"ipv6:{quote(f'[{host}]', ':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"

@@ -1,7 +1,8 @@
 """The client side of a gRPC call on the event loop, with the interface of grpc.aio's calls.
 
 A call has one status. Responses that came before the server's status are read before it.
-Cancelling a task that waits for a call cancels the call. Nothing is ever sent twice. Loop thread only.
+Cancelling a task that waits for a call cancels the call. A request is sent twice only if the channel sets
+`on_refused`, and the server has said that it did not process it. Loop thread only.
 """
 
 import asyncio
@@ -11,10 +12,11 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from penstock.node.network.http2.connection import ErrorCode, Http2Connection
-from penstock.node.network.loop_grpc.headers import CallError, Code, Metadatum, read_response, timeout_block
-from penstock.node.network.loop_grpc.options import GrpcLimits
-from penstock.node.network.loop_grpc.stream import MessageStream
+from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.http2.session import ErrorCode
+from penstock.protocol.loop_grpc.headers import CallError, Code, Metadatum, read_response, timeout_block
+from penstock.protocol.loop_grpc.options import GrpcLimits
+from penstock.protocol.loop_grpc.stream import MessageStream
 
 KNOWN_RESPONSES = 64
 KNOWN_RESPONSE_BYTES = 256
@@ -43,7 +45,9 @@ class ClientCall(MessageStream):
         super().__init__(limits)
         self._loop = asyncio.get_running_loop()
         self._codec, self._block = codec, block
-        self._only_request: bytes | None = None  # until the stream is open
+        self._only_request: bytes | None = None  # while it may have to be sent
+        self.on_refused: Callable[[ClientCall], None] | None = None
+        """Begins a call with one request again, once, if the server refuses its stream (RFC 9113, 8.7)."""
         self._is_writing = True
         self._feeder: asyncio.Task[None] | None = None
         self._initial: tuple[Metadatum, ...] | None = None
@@ -78,7 +82,9 @@ class ClientCall(MessageStream):
         number = connection.session.request(block)
         self._attach(connection, number)
         connection.streams[number] = self
-        request, self._only_request = self._only_request, None
+        request = self._only_request
+        if self.on_refused is None:
+            self._only_request = None
         if not self._is_writing and (request is None or self._submit(connection, request)):
             connection.session.end(number)
         self._wake()
@@ -263,7 +269,7 @@ class ClientCall(MessageStream):
     def _finish(self, code: grpc.StatusCode, details: str, reset: ErrorCode | None = None) -> None:
         if self._code is not None:
             return
-        self._code, self._details, self._only_request = code, details, None
+        self._code, self._details, self._only_request, self.on_refused = code, details, None, None
         connection = self._connection
         self._detach()
         self._wake()
@@ -291,6 +297,7 @@ class ClientCall(MessageStream):
 
     def on_headers(self, block: bytes, is_last: bool) -> None:
         """Process the response's initial metadata or its trailers."""
+        self._only_request = None
         try:
             response = (_read_cached if len(block) <= KNOWN_RESPONSE_BYTES else read_response)(block)
         except CallError as error:
@@ -319,6 +326,10 @@ class ClientCall(MessageStream):
         """The stream was reset before its status."""
         if code == ErrorCode.CANCEL and self.time_remaining() == 0:
             self._expire()
+        elif code == ErrorCode.REFUSED_STREAM and self.on_refused and self._only_request is not None:
+            begin, self.on_refused = self.on_refused, None
+            self._connection, self._number = None, 0
+            begin(self)
         else:
             self._finish(_BY_RESET.get(code, Code.INTERNAL), f"Received RST_STREAM with error code {code}")
 

@@ -1,6 +1,6 @@
 """gRPC's header blocks: requests, responses and trailers, with metadata, timeout and status. No IO, no state.
 
-A block is a byte string in the format of `http2.compiled_session`, so two blocks can simply be concatenated.
+A block is a byte string in the format of `http2.session`, so two blocks can simply be concatenated.
 """
 
 import binascii
@@ -187,11 +187,11 @@ def _text(value: bytes) -> str:
 # ---- writing
 
 
-def request_block(authority: str, method: str, *, is_secure: bool) -> bytes:
+def request_block(authority: str, method: str, user_agent: str, *, is_secure: bool) -> bytes:
     """Return the request headers that all calls of a method share."""
     scheme = "https" if is_secure else "http"
     begin = f"\n:method\0POST\n:scheme\0{scheme}\n:path\0{method}\n:authority\0{authority}\nte\0trailers"
-    return begin.encode() + _CONTENT + b"\nuser-agent\0grpc-python-penstock"
+    return begin.encode() + _CONTENT + b"\nuser-agent\0" + user_agent.encode()
 
 
 def timeout_block(timeout_s: float) -> bytes:

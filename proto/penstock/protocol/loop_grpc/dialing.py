@@ -1,7 +1,7 @@
 """Finds the addresses of a host and connects to them.
 
 A lookup cannot be cancelled, and the event loop has only a few threads for its own: a name for which no server answers
-would hold up the connections to all other nodes. So a node never gives the loop a name. Each name has one thread while
+would hold up the connections to all other nodes. So the loop is never given a name. Each name has one thread while
 it is looked up, and concurrent callers share its answer.
 """
 
@@ -10,13 +10,13 @@ import contextlib
 import errno
 import os
 import socket
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from penstock.node.process.clock import wait_with_timeout
-from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.address import Address
+from penstock.protocol.tasks import spawn
 
 Connected = TypeVar("Connected")
 NEXT_ADDRESS_S = 0.25
@@ -30,16 +30,20 @@ class ResolvedAddress(NamedTuple):
     address: Any
 
 
+InThread: TypeAlias = Callable[[Callable[[], list[ResolvedAddress]]], Coroutine[Any, Any, list[ResolvedAddress]]]
+"""Runs a lookup in a thread."""
+sockets: weakref.WeakKeyDictionary[socket.socket, int] = weakref.WeakKeyDictionary()
+"""The sockets that `connect` has made, with their inodes. A forked child must let go of them."""
 _lookups: dict[tuple[asyncio.AbstractEventLoop, Address], asyncio.Task[list[ResolvedAddress]]] = {}
 """The running lookups: at most one for each node's address."""
 
 
-async def look_up(address: Address) -> list[ResolvedAddress]:
+async def look_up(address: Address, in_thread: InThread) -> list[ResolvedAddress]:
     """Return the resolved addresses of a name, in the system's order. Raises OSError, UnicodeError."""
     key = (asyncio.get_running_loop(), address)
     lookup = _lookups.get(key)
     if lookup is None:
-        lookup = _lookups[key] = asyncio.create_task(in_thread(Work.LOOKUP, _look_up, address))
+        lookup = _lookups[key] = spawn(in_thread(partial(_look_up, address)))
         lookup.add_done_callback(partial(_forget, key))
     await asyncio.wait([lookup])
     try:
@@ -57,21 +61,6 @@ def _forget(key: tuple[asyncio.AbstractEventLoop, Address], lookup: asyncio.Task
 def _look_up(address: Address) -> list[ResolvedAddress]:
     address_infos = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in address_infos))
-
-
-async def connect_by_name(address: Address, connect_to: Callable[[str, int], Awaitable[Connected]]) -> Connected:
-    """Call a function of the event loop with each IP address of a host, until one connects. Raises OSError.
-
-    The error is ConnectionRefusedError only if all addresses refuse.
-    """
-    errors = []
-    for target in await look_up(address):
-        host, port, *ipv6 = target.address
-        try:
-            return await connect_to(f"{host}%{ipv6[1]}" if ipv6 and ipv6[1] else host, port)  # with its scope
-        except OSError as error:
-            errors.append(error)
-    raise min(errors, key=lambda error: isinstance(error, ConnectionRefusedError))
 
 
 async def ended_attempts(
@@ -94,7 +83,7 @@ async def ended_attempts(
         while untried or attempts:
             if untried:
                 target = untried.pop(0)
-                attempts[asyncio.create_task(reach(target))] = target
+                attempts[spawn(reach(target))] = target
             patience_s = NEXT_ADDRESS_S if untried else None
             await asyncio.wait(attempts, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
             for attempt in [attempt for attempt in attempts if attempt.done()]:
@@ -110,6 +99,7 @@ async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:
     """Return a connected socket that does not block. Raises OSError."""
     with contextlib.ExitStack() as unconnected:
         connection = unconnected.enter_context(socket.socket(target.family))
+        sockets[connection] = os.fstat(connection.fileno()).st_ino
         connection.settimeout(0)
         result = connection.connect_ex(target.address)
         if result == errno.EINPROGRESS:
@@ -134,7 +124,9 @@ async def _writable(connection: socket.socket, timeout_s: float) -> None:
     """Wait until the connection attempt has ended or timed out."""
     loop, ended = asyncio.get_running_loop(), asyncio.Event()
     loop.add_writer(connection, ended.set)
+    timer = loop.call_later(timeout_s, ended.set)
     try:
-        await wait_with_timeout(ended, timeout_s)
+        await ended.wait()
     finally:
+        timer.cancel()
         loop.remove_writer(connection)

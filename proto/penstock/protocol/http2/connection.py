@@ -1,6 +1,6 @@
-"""One HTTP/2 connection on the event loop: moves bytes between its transport and nghttp2, and detects dead peers.
+"""One HTTP/2 connection on the event loop: moves bytes between its transport and its session, and detects dead peers.
 
-Frames are taken from nghttp2 only while the transport has room, so a peer that does not read holds writers back. The
+Frames are taken from it only while the transport has room, so a peer that does not read holds writers back. The
 windows of streams limit the data that arrives. Each stream is notified of its end exactly once, unless it has detached
 itself. Loop thread only.
 """
@@ -10,16 +10,25 @@ import contextlib
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from enum import IntEnum
 from typing import Any, NamedTuple, Protocol, cast
 
 from penstock import _system
+from penstock.protocol.http2.session import (
+    CLOSED,
+    DATA,
+    END,
+    FULL_OUTPUT_BYTES,
+    GOAWAY,
+    LAST_HEADERS,
+    PING_ACK,
+    SETTINGS,
+    Events,
+    NewSession,
+)
 
-HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY = range(9)
-"""The kinds of events, as in compiled_session.c."""
-FULL_OUTPUT_BYTES = 256 << 10
-"""If `output` returns less than this, nghttp2 has nothing left to send."""
 ALL_FRAMES = (1 << 31) - 1
+INTERRUPTED = "an exception has interrupted HTTP/2"
+"""Frames may be lost then, so the connection ends. A program's signal handler can raise anywhere."""
 LINGER_S = 1.0
 """How long the peer has to take the last frames of a connection that is closed."""
 LAST_LOOK_S = 0.1
@@ -32,17 +41,6 @@ BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 unless the last one is unanswered, and waits without a timeout. Answering each would double the reads and writes of
 small calls, from which it learns nothing anyway. Other pings may have a short timeout."""
 _BANDWIDTH_PING_ACK = b"\0\0\x08\x06\x01\0\0\0\0" + BANDWIDTH_PING  # RFC 9113, 6.7
-
-
-class ErrorCode(IntEnum):
-    """The codes of RST_STREAM that have a meaning here (RFC 9113, 7)."""
-
-    NO_ERROR = 0
-    PROTOCOL_ERROR = 1
-    REFUSED_STREAM = 7
-    CANCEL = 8
-    ENHANCE_YOUR_CALM = 11
-    INADEQUATE_SECURITY = 12
 
 
 class ConnectionLimits(NamedTuple):
@@ -86,16 +84,14 @@ class StreamListener(Protocol):
 
 
 class Http2Connection(asyncio.Protocol, ABC):
-    """Either end of a connection. `load_nghttp2` must have succeeded."""
+    """Either end of a connection."""
 
-    def __init__(self, limits: ConnectionLimits, *, is_server: bool) -> None:
-        from penstock.node.network.http2.compiled_session import Session  # noqa: PLC0415  it is optional
-
+    def __init__(self, limits: ConnectionLimits, new_session: NewSession) -> None:
         self.loop = asyncio.get_running_loop()
         self.limits = limits
-        self._events: list[tuple[int, int, Any]] = []
+        self._events: Events = []
         # The session takes the first four limits: window, frame size, header list size and streams.
-        self.session = Session(self._events, is_server, limits[:4])
+        self.session = new_session(self._events, limits[:4])
         self.streams: dict[int, StreamListener] = {}
         self.held_bytes = 0
         """The bytes that the streams have received and not passed on. The streams update it themselves."""
@@ -150,6 +146,9 @@ class Http2Connection(asyncio.Protocol, ABC):
         except ConnectionError as error:
             self.close(f"the peer has broken the rules of HTTP/2: {error}")
             return len(data), 0
+        except BaseException:
+            self.abort(INTERRUPTED)
+            raise
         self._dispatch()
         return taken
 
@@ -178,13 +177,22 @@ class Http2Connection(asyncio.Protocol, ABC):
     # ---- sending
 
     def flush(self) -> None:
-        """Write what nghttp2 has to send, as far as the transport has room. This may notify streams of their end."""
+        """Write the session's output, as far as the transport has room. This may notify streams of their end."""
+        try:
+            self._write_output()
+        except ConnectionError as error:
+            self.abort(f"HTTP/2 has failed: {error}")
+            return
+        except BaseException:
+            self.abort(INTERRUPTED)
+            raise
+        if self._events and not self._is_dispatching:
+            self._dispatch()
+            self._close_if_over()
+
+    def _write_output(self) -> None:
         while self.is_open and not self._is_paused and not self.transport.is_closing():
-            try:
-                data = self.session.output()
-            except ConnectionError as error:
-                self.abort(f"HTTP/2 has failed: {error}")
-                return
+            data = self.session.output()
             if data == _BANDWIDTH_PING_ACK and self._delayed_ack is None and self._written_bytes <= SMALL_WRITE_BYTES:
                 self._delayed_ack = self.loop.call_later(PING_ACK_DELAY_S, self._write_delayed)
                 break
@@ -194,9 +202,6 @@ class Http2Connection(asyncio.Protocol, ABC):
                 self.transport.write(self._take_delayed() + data if is_ack_due else data)
             if len(data) < FULL_OUTPUT_BYTES:
                 break
-        if self._events and not self._is_dispatching:
-            self._dispatch()
-            self._close_if_over()
 
     def _take_delayed(self) -> bytes:
         timer, self._delayed_ack = self._delayed_ack, None

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from penstock.node.network.addresses import address_of
+from penstock.protocol.ip_addresses import address_of
 
 WILDCARD = "*."
 

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from penstock.node.network.http2.connection import ConnectionLimits
+from penstock.protocol.http2.connection import ConnectionLimits
 from penstock.protocol.keepalive import ChannelOptions
 
 DEFAULTS = {

@@ -7,7 +7,7 @@ import struct
 import zlib
 from collections import deque
 
-from penstock.node.network.loop_grpc.headers import CallError, Code
+from penstock.protocol.loop_grpc.headers import CallError, Code
 
 PREFIX = struct.Struct(">BI")
 """Whether a message is compressed, and its size."""

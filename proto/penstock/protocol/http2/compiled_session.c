@@ -1,5 +1,5 @@
-/* One end of an HTTP/2 connection, built on libnghttp2, without IO. compiled_session.pyi has the contract of each
-   method. nghttp2 reads and writes all frames. This file only collects what its callbacks report into a list of events,
+/* One end of an HTTP/2 connection, built on libnghttp2, without IO. session.py and compiled_session.pyi have the
+   contract of each method. nghttp2 reads and writes all frames. This file only collects what its callbacks report into a list of events,
    and hands it the data of streams. It never calls Python code: the garbage collector is disabled while nghttp2 runs,
    so no finalizer can enter a session again or let another thread in. */
 
@@ -9,7 +9,7 @@
 #include <dlfcn.h>
 #include <string.h>
 
-/* As in connection.py. */
+/* As in session.py. */
 enum { HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY };
 
 enum {
@@ -662,7 +662,7 @@ static PyType_Slot type_slots[] = {
 };
 
 static PyType_Spec type_spec = {
-    "penstock.node.network.http2.compiled_session.Session", sizeof(Session), 0, Py_TPFLAGS_DEFAULT, type_slots,
+    "penstock.protocol.http2.compiled_session.Session", sizeof(Session), 0, Py_TPFLAGS_DEFAULT, type_slots,
 };
 
 static int fill_module(PyObject *module)

@@ -11,18 +11,17 @@ from collections.abc import Awaitable
 
 import grpc
 
-from penstock.node.network.http2.connection import Http2Connection
-from penstock.node.network.loop_grpc.headers import CallError, Code
-from penstock.node.network.loop_grpc.messages import PREFIX, PREFIX_BYTES, Inbox, decompress
-from penstock.node.network.loop_grpc.options import GrpcLimits
-from penstock.node.process.threads import Work, in_thread
+from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.loop_grpc.headers import CallError, Code
+from penstock.protocol.loop_grpc.messages import PREFIX, PREFIX_BYTES, Inbox, decompress
+from penstock.protocol.loop_grpc.options import GrpcLimits
 
 TURN_BYTES = 256 << 10
 """A task that has read or written this much without waiting yields to the others."""
 MESSAGE_COST_BYTES = TURN_BYTES // 16
 """What each message counts for beyond its size."""
 LOOP_DECOMPRESS_BYTES = 256 << 10
-"""Larger messages are decompressed by a thread."""
+"""A server decompresses larger messages in a thread."""
 
 
 class MessageStream(ABC):
@@ -171,17 +170,20 @@ class MessageStream(ABC):
         if len(message) <= LOOP_DECOMPRESS_BYTES:
             plain = decompress(message, self._encoding, min(max_bytes, LOOP_DECOMPRESS_BYTES))
         if plain is None:
-            plain = await in_thread(Work.DECOMPRESS, decompress, message, self._encoding, max_bytes)
+            plain = await self._decompress_large(message, max_bytes)
         if plain is None:
             raise CallError(
                 Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({max_bytes}) when decompressed"
             )
         return plain
 
+    async def _decompress_large(self, message: bytes, max_bytes: int) -> bytes | None:
+        return decompress(message, self._encoding, max_bytes)
+
     # ---- writing
 
     def _submit(self, connection: Http2Connection, message: bytes) -> bool:
-        """Hand a message to nghttp2, which must hold no other of this stream. Return False if that fails the call."""
+        """Hand a message to the session, which must hold no other of this stream. False: that fails the call."""
         if len(message) > self._limits.send_bytes:
             text = f"Sent message larger than max ({len(message)} vs. {self._limits.send_bytes})"
             self.fail(Code.RESOURCE_EXHAUSTED, text)

@@ -17,16 +17,19 @@ from typing import Any, Self
 
 import grpc
 
-from penstock.node.network.addresses import address_of
-from penstock.node.network.http2.connection import GOAWAY, SETTINGS, ConnectionLimits, Http2Connection
-from penstock.node.network.loop_grpc.callers import address_uri
-from penstock.node.network.loop_grpc.calls import ClientCall, Codec
-from penstock.node.network.loop_grpc.dialing import ResolvedAddress, ended_attempts, look_up
-from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
-from penstock.node.network.loop_grpc.options import limits_of
-from penstock.node.network.tls.names import is_valid_for
+from penstock._system import real_monotonic_s
 from penstock.protocol.address import Address
+from penstock.protocol.certificate_names import is_valid_for
+from penstock.protocol.http2.connection import ConnectionLimits, Http2Connection
+from penstock.protocol.http2.library import client_sessions
+from penstock.protocol.http2.session import GOAWAY, SETTINGS
+from penstock.protocol.ip_addresses import address_of, address_uri
 from penstock.protocol.keepalive import ChannelOptions
+from penstock.protocol.loop_grpc.calls import ClientCall, Codec
+from penstock.protocol.loop_grpc.dialing import InThread, ResolvedAddress, ended_attempts, look_up
+from penstock.protocol.loop_grpc.headers import Code, Pairs, metadata_block, request_block
+from penstock.protocol.loop_grpc.options import limits_of
+from penstock.protocol.tasks import spawn
 
 State = grpc.ChannelConnectivity
 
@@ -43,22 +46,28 @@ LAST_STREAM = (1 << 31) - 1
 CLOSED = "Channel is closed."
 
 
-class _ConnectError(Exception):
+class ConnectError(Exception):
     """An attempt to connect has failed. The message is for the calls."""
 
 
 class LoopChannel:
-    """A channel with what nodes and generated stubs use of grpc.aio.Channel."""
+    """A channel with what clients, nodes and generated stubs use of grpc.aio.Channel."""
 
-    def __init__(self, address: Address, tls: ssl.SSLContext | None, options: ChannelOptions) -> None:
-        self._address, self._tls = address, tls
+    def __init__(
+        self, address: Address, tls: ssl.SSLContext | None, options: ChannelOptions, in_thread: InThread
+    ) -> None:
+        """`tls` must not check the host name: the channel does that."""
+        self._address, self._tls, self._in_thread = address, tls, in_thread
+        self._first_hop = address
+        """Where the socket connects to."""
+        self._user_agent = "grpc-python-penstock"
         # Each caller limits what it asks for. A limit on their sum would fail calls because of the others' responses.
         self._limits = limits_of(options)._replace(held_bytes=sys.maxsize)
         self._state = State.IDLE
         self._changed = asyncio.Event()  # replaced at each change of state
         self._failure = ""
-        self._current: _ClientConnection | None = None  # set exactly while READY
-        self._connections: set[_ClientConnection] = set()  # also those that only finish their calls
+        self._current: ClientConnection | None = None  # set exactly while READY
+        self._connections: set[ClientConnection] = set()  # also those that only finish their calls
         self._connecting: asyncio.Task[None] | None = None
         self._calls: set[ClientCall] = set()
         self._waiting: dict[ClientCall, bool] = {}  # calls that await a connection -> wait_for_ready
@@ -76,7 +85,7 @@ class LoopChannel:
         response_deserializer: Callable[[bytes], Any] | None = None,
         _registered_method: bool = False,
     ) -> Callable[..., ClientCall]:
-        block = request_block(self._authority, method, is_secure=self._tls is not None)
+        block = request_block(self._authority, method, self._user_agent, is_secure=self._tls is not None)
         return partial(call, self, block, Codec(request_serializer, response_deserializer))
 
     def _call_with_request(self, block: bytes, codec: Codec, request: Any, **options: Any) -> ClientCall:
@@ -107,16 +116,19 @@ class LoopChannel:
         prepare(call)
         self._calls.add(call)
         call.add_done_callback(self._on_call_end)
+        self._begin(call, wait_for_ready=bool(wait_for_ready))
+        return call
+
+    def _begin(self, call: ClientCall, *, wait_for_ready: bool) -> None:
         if self._current is not None:
             self._open(call, self._current)
         elif self._state is State.TRANSIENT_FAILURE and not wait_for_ready:  # deferred, so `write` raises the cause
             asyncio.get_running_loop().call_soon(call.fail, Code.UNAVAILABLE, self._failure)
         else:
-            self._waiting[call] = bool(wait_for_ready)
+            self._waiting[call] = wait_for_ready
             self._connect_if_idle()
-        return call
 
-    def _open(self, call: ClientCall, connection: "_ClientConnection") -> None:
+    def _open(self, call: ClientCall, connection: "ClientConnection") -> None:
         if call.open(connection) >= LAST_STREAM:
             self._retire(connection)
 
@@ -162,7 +174,16 @@ class LoopChannel:
     def _connect_if_idle(self) -> None:
         if self._state is State.IDLE:
             self._enter(State.CONNECTING)
-            self._connecting = asyncio.get_running_loop().create_task(self._connect())
+            self._connecting = spawn(self._connect())
+            self._connecting.add_done_callback(self._on_connecting_end)
+
+    def _on_connecting_end(self, task: "asyncio.Task[None]") -> None:
+        """Go on if the task has ended early: programs cancel all tasks, and their signal handlers raise in any."""
+        if task is self._connecting:
+            self._connecting = None
+            self._enter(State.IDLE)
+            if self._waiting:
+                self._connect_if_idle()
 
     async def _connect(self) -> None:
         loop, backoff_s = asyncio.get_running_loop(), self._limits.first_backoff_s
@@ -171,7 +192,7 @@ class LoopChannel:
             try:
                 connection = await self._attempt(max(self._limits.connect_s, backoff_s))
                 break
-            except _ConnectError as error:
+            except ConnectError as error:
                 self._on_failure(str(error))
             await asyncio.sleep(next_s - loop.time())
             backoff_s = min(backoff_s * BACKOFF_FACTOR, self._limits.last_backoff_s)
@@ -190,8 +211,8 @@ class LoopChannel:
         for call in [call for call, wait_for_ready in self._waiting.items() if not wait_for_ready]:
             call.fail(Code.UNAVAILABLE, text)
 
-    async def _attempt(self, connect_s: float) -> "_ClientConnection":
-        """Try each address. Raises _ConnectError, with the failure of one that answered if there is any."""
+    async def _attempt(self, connect_s: float) -> "ClientConnection":
+        """Try each address. Raises ConnectError, with the failure of one that answered if there is any."""
         last_error = ""
         attempts = ended_attempts(await self._resolve(), connect_s, self._greet, lambda unused: unused.abort(CLOSED))
         async with contextlib.aclosing(attempts):
@@ -203,35 +224,38 @@ class LoopChannel:
                         last_error
                         or f"{address_uri(*target.address[:2])}: Failed to connect to remote host: {error.strerror}"
                     )
-                except _ConnectError as error:
+                except ConnectError as error:
                     last_error = f"{address_uri(*target.address[:2])}: {error}"
-        raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last_error}")
+        raise ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last_error}")
 
     async def _resolve(self) -> list[ResolvedAddress]:
-        """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
+        """Return where to connect. A name is looked up by a thread. Raises ConnectError.
 
-        If that fails, its former addresses stay in use, as in grpcio, so that nodes survive an outage of DNS.
+        If that fails, its former addresses stay in use, as in grpcio, so that callers survive an outage of DNS.
         """
-        loop, (host, port) = asyncio.get_running_loop(), self._address
+        loop, (host, port) = asyncio.get_running_loop(), self._first_hop
         if "%" not in host and (literal := address_of(host)) is not None:
             return [ResolvedAddress(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
         if not self._targets or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
             has_working_addresses = self._targets and self._state is not State.TRANSIENT_FAILURE
             try:
                 async with asyncio.timeout(RESOLVE_KNOWN_S if has_working_addresses else RESOLVE_S):
-                    self._targets = await look_up(self._address)
+                    self._targets = await look_up(self._first_hop, self._in_thread)
             except (OSError, UnicodeError) as error:
                 if self._targets:
                     return self._targets
-                raise _ConnectError(
-                    f"DNS resolution failed for {self._address}: {str(error) or 'timed out'}"
+                raise ConnectError(
+                    f"DNS resolution failed for {self._first_hop}: {str(error) or 'timed out'}"
                 ) from error
             self._resolved_s = loop.time()
         return self._targets
 
-    async def _greet(self, connected: socket.socket) -> "_ClientConnection":
-        """Begin TLS and HTTP/2, and wait for the server's SETTINGS or the connection's end. Raises _ConnectError."""
-        connection = _ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
+    def _new_connection(self) -> "ClientConnection":
+        return ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
+
+    async def _greet(self, connected: socket.socket) -> "ClientConnection":
+        """Begin TLS and HTTP/2, and wait for the server's SETTINGS or the connection's end. Raises ConnectError."""
+        connection = self._new_connection()
         tls: dict[str, Any] = {}
         if self._tls is not None:
             name = self._address.host.removesuffix(".")  # RFC 6066, 3
@@ -242,14 +266,14 @@ class LoopChannel:
                 connection.abort(f"Peer name {self._address.host} is not in peer certificate")
             await connection.settled.wait()
         except OSError as error:
-            raise _ConnectError(f"Tls handshake failed: {str(error) or type(error).__name__}") from error
+            raise ConnectError(_handshake_failure(error)) from error
         except asyncio.CancelledError:
             if connection.is_open:
                 connection.abort(CLOSED)
             raise
         return connection
 
-    def _retire(self, connection: "_ClientConnection") -> None:
+    def _retire(self, connection: "ClientConnection") -> None:
         """Begin no more calls on a connection."""
         if connection is self._current:
             self._current = None
@@ -290,11 +314,20 @@ class LoopChannel:
         await self.close()
 
 
-def _unless_refused(connection: "_ClientConnection") -> "_ClientConnection":
-    """Return a connection if it takes calls at this moment. Raises _ConnectError."""
+def _handshake_failure(error: OSError) -> str:
+    """Return the text for a failed handshake. It names TLS only if the peer has sent something."""
+    if isinstance(error, ConnectionAbortedError):  # asyncio's error for `ssl_handshake_timeout`
+        return "handshake timeout"
+    if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+        return f"Tls handshake failed: {error}"
+    return "Socket closed"
+
+
+def _unless_refused(connection: "ClientConnection") -> "ClientConnection":
+    """Return a connection if it takes calls at this moment. Raises ConnectError."""
     if connection.refusal:
         connection.abort(connection.refusal)
-        raise _ConnectError(connection.refusal)
+        raise ConnectError(connection.refusal)
     return connection
 
 
@@ -304,16 +337,23 @@ def _end_of(call: ClientCall) -> "asyncio.Future[None]":
     return ended
 
 
-class _ClientConnection(Http2Connection):
+class ClientConnection(Http2Connection):
     """The connection to a server."""
 
-    def __init__(self, limits: ConnectionLimits, retire: Callable[["_ClientConnection"], None]) -> None:
-        super().__init__(limits, is_server=False)
+    def __init__(self, limits: ConnectionLimits, retire: Callable[["ClientConnection"], None]) -> None:
+        super().__init__(limits, client_sessions())
         self._retire = retire
+        self.read_at_s = real_monotonic_s()
+        """When something has last arrived. Not by the loop's clock, which may stand still while it is blocked."""
         self.settled = asyncio.Event()
         """Set when the server's SETTINGS have arrived, or the connection has ended."""
         self.refusal = ""
         """Why the connection takes no calls. Empty if it does, or still may."""
+
+    def data_received(self, data: bytes) -> None:
+        """See Http2Connection."""
+        self.read_at_s = real_monotonic_s()
+        super().data_received(data)
 
     def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
         """Ignore the response to a call that has already ended."""

@@ -1,0 +1,49 @@
+"""Chooses the library for HTTP/2. libnghttp2 is loaded only when it is needed, so Penstock installs without it."""
+
+from functools import cache
+
+from penstock import _system
+from penstock.protocol.compiled import check_wanted
+from penstock.protocol.http2.session import Events, NewSession, Session, SessionLimits
+
+ABI_VERSION = 14
+"""The version of libnghttp2's binary interface that nghttp2_abi.h describes."""
+
+
+class MissingLibraryError(Exception):
+    """libnghttp2 cannot be used here. The message says why."""
+
+
+def load_nghttp2() -> str:
+    """Load the library, unless that was done, and return its version. Raises MissingLibraryError."""
+    try:
+        check_wanted()
+        from penstock.protocol.http2.compiled_session import load  # noqa: PLC0415  it is optional
+    except ImportError as error:
+        raise MissingLibraryError(f"Penstock runs without its compiled modules ({error})") from error
+    problems = []
+    for name in _system.shared_library_names("nghttp2", ABI_VERSION):
+        try:
+            return load(name)
+        except OSError as error:
+            problems.append(str(error))
+    raise MissingLibraryError("; ".join(problems))
+
+
+def nghttp2_session(events: Events, limits: SessionLimits, *, is_server: bool = False) -> Session:
+    """Make a session of libnghttp2. `load_nghttp2` must have succeeded."""
+    from penstock.protocol.http2 import compiled_session  # noqa: PLC0415  it is optional
+
+    return compiled_session.Session(events, is_server, limits)
+
+
+@cache
+def client_sessions() -> NewSession:
+    """Return what makes the sessions of clients: libnghttp2 if it loads, and otherwise h2."""
+    try:
+        load_nghttp2()
+    except MissingLibraryError:
+        from penstock.protocol.http2.h2_session import H2Session  # noqa: PLC0415  its import takes time
+
+        return H2Session
+    return nghttp2_session
