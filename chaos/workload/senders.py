@@ -17,6 +17,8 @@ from penstock.chaos.history import HEADER, payload
 from penstock.chaos.workload.options import Access, Senders
 from penstock.chaos.workload.process import Common, Pending, Process, WorkloadError
 from penstock.client import NO_OFFSET, Delivery, PenstockError, Producer, TopicPartition
+from penstock.client.network.channels import dial_with_grpcio
+from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.options import ProducerOptions
 from penstock.protocol.keys import partition_of
 from penstock.protocol.limits import NOT_BEFORE_HEADER
@@ -41,6 +43,8 @@ class Sender(Process):
         super().__init__(common, host, "send", number, access)
         self.under_way = 0
         self._group = group
+        self._is_on_grpcio = number % 2 == 1
+        """Every second sender has the channels of a program that passes grpcio's own credentials."""
         self._targets = self._make_targets()
         self._droppers = common.droppers()
         self._queued = {common.topic(name) for workers in common.options.workers for name in workers.topics}
@@ -58,6 +62,8 @@ class Sender(Process):
     async def _run_producer(self) -> None:
         """Send with one producer until it is abandoned or the workload stops."""
         producer = Producer(self.access.bootstrap, **self._producer_options())
+        if self._is_on_grpcio:
+            producer._dependencies = ClientDependencies(dial=dial_with_grpcio)  # noqa: SLF001 - programs have no such choice
         await producer.open()
         try:
             await self._send_by_schedule(producer, self.soon(self._group.crash_every_s))

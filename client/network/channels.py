@@ -6,6 +6,7 @@ credentials that a program has made with it, and its resolvers other than the sy
 
 import _thread
 import asyncio
+import encodings.idna  # noqa: F401 - host names need it, and nothing is imported later: see `lazy`
 import os
 import re
 import socket
@@ -25,6 +26,7 @@ from penstock.client.security.credentials import FileCredentials
 from penstock.client.tasks import end_tasks, let_loop_run
 from penstock.protocol.address import Address, grpc_target
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.http2.library import client_sessions
 from penstock.protocol.loop_grpc.calls import ClientCall, Codec
 from penstock.protocol.loop_grpc.channel import ClientConnection, ConnectError, LoopChannel
 from penstock.protocol.loop_grpc.dialing import ResolvedAddress
@@ -34,10 +36,9 @@ T = TypeVar("T")
 ChannelOptions: TypeAlias = Sequence[tuple[str, int | str]]
 CLIENT_ID = "grpc.primary_user_agent"
 """The option whose value begins the user agent."""
-BEHIND_S = 1.0
-"""A connection is pinged when it is quiet. If nothing was read for this much longer, the event loop may have been
-blocked. A node closes such a connection after some seconds, which the channel learns only by reading."""
 _SYSTEM_RESOLVER = re.compile(r"^(?:dns:///|(?:dns|ipv[46]):(?![0-9]*$|/))")
+
+client_sessions()  # imports the library for HTTP/2 now, and not during a send
 
 
 def dial(address: str, credentials: grpc.ChannelCredentials | None, options: ChannelOptions) -> grpc.aio.Channel:
@@ -100,16 +101,15 @@ class ClientChannel(LoopChannel):
 
     @property
     def is_behind(self) -> bool:
-        """Whether the event loop should run before something is sent: see BEHIND_S."""
-        quiet_s = self._limits.connection.keepalive_s + BEHIND_S
-        return self._current is not None and clock.real_monotonic_s() - self._current.read_at_s > quiet_s
+        """Whether the event loop should run before something is sent, to learn of connections that have ended."""
+        return any(connection.is_open and connection.is_behind for connection in self._connections)
 
     def _call(self, block: bytes, codec: Codec, prepare: Callable[[ClientCall], None], **options: Any) -> ClientCall:
         try:
             token = "" if self._credentials is None else self._credentials.token()
         except PenstockError as error:  # the file may be missing for a moment
             call = ClientCall(self._limits, codec, block, None)
-            asyncio.get_running_loop().call_soon(call.fail, Code.UNAUTHENTICATED, error.message)
+            asyncio.get_running_loop().call_soon(call.fail, Code.UNAVAILABLE, error.message)
             return call
 
         def prepare_to_repeat(call: ClientCall) -> None:

@@ -13,14 +13,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import grpc
+import psutil
 from grpc import insecure_channel
 from grpc.aio import UsageError
 
 import penstock.client
-from penstock import _system
 from penstock.client import PenstockError, TopicPartition, tls
 from penstock.client.blocking import Admin, Consumer, Producer
-from penstock.client.network import forks
 from penstock.client.network.channels import dial
 from penstock.v1.cluster_service_pb2 import GetMetadataRequest
 from penstock.v1.cluster_service_pb2_grpc import ClusterServiceStub
@@ -215,7 +214,7 @@ def with_tls(folder: str) -> None:
         tell("tls", lambda: producer.send_and_wait("orders", b"child").offset)
         with Producer(BOOTSTRAP, credentials=of_grpc) as other:
             tell("of grpc", lambda: other.send_and_wait("orders", b"child").offset)
-        tell("own", lambda: ask(grpc.secure_channel(NODE, of_grpc)))
+        tell("own", lambda: ask(grpc.secure_channel(NODE, credentials)))
 
     with Producer(BOOTSTRAP, credentials=credentials) as producer:
         producer.send_and_wait("orders", b"parent")
@@ -258,7 +257,7 @@ def own_grpc(parent: str) -> None:
 
     def call_around_the_client() -> None:
         signal.alarm(100)
-        channels = [] if parent == "asyncio" else [insecure_channel(NODE), *inherited]
+        channels = [insecure_channel(NODE), *inherited]
         answers = [*map(ask, channels), asyncio.run(ask_with_asyncio(then=send))]
         answers += [*map(ask, channels), asyncio.run(ask_with_asyncio())]
         say(f"{len(answers)} {set(answers)}")
@@ -271,83 +270,64 @@ def own_grpc(parent: str) -> None:
         forked(call_around_the_client)
         forked(with_a_grandchild)
 
-    if parent == "no copy at once":  # as on macOS
-        forks._process.needs_copy = False
     with Producer(BOOTSTRAP) as producer:
         producer.send_and_wait("orders", b"parent")
         inherited = [insecure_channel(NODE)] if parent == "idle channel" else []
-        if parent == "used channel":
-            ask(used := insecure_channel(NODE))
-        if parent == "asyncio":
-            asyncio.run(ask_with_asyncio(then=fork))
-        else:
-            fork()
-        if parent == "used channel":
-            ask(used)
+        fork()
         producer.send_and_wait("orders", b"parent")
 
 
-def without_fork_support() -> None:
-    """The variable is set, and the parent has made a call. The installed library would abort or hang the children."""
+def without_threads() -> None:
+    """grpcio starts threads as soon as anything uses it, and then its fork handlers act in each child."""
 
-    def work() -> None:
-        signal.alarm(30)
-        producer.send_and_wait("orders", b"child")
-        channel = insecure_channel(NODE)
-        say(f"{ask(channel)} {asyncio.run(ask_with_asyncio())} on the copy: {type(channel) is not type(used)}")
+    async def main() -> None:
+        before = os.listdir("/proc/self/task")
+        async with penstock.client.Producer(BOOTSTRAP) as producer:
+            await producer.send_and_wait("orders", b"parent")
+            say(os.listdir("/proc/self/task") == before)
 
+    tls(token="secret")
+    asyncio.run(main())
+
+
+def sockets() -> set[int]:
+    """Return the inodes of this process's connections."""
+    return {os.fstat(one.fd).st_ino for one in psutil.Process().net_connections() if one.status == "ESTABLISHED"}
+
+
+def holding_no_connection() -> None:
+    """A child that kept one open would hide its parent's end from the node."""
     with Producer(BOOTSTRAP) as producer:
         producer.send_and_wait("orders", b"parent")
-        ask(used := insecure_channel(NODE))
-        forked(work)
-
-
-def with_a_server() -> None:
-    """The parent runs grpc.aio, and the child serves with it."""
-
-    async def echo(request: bytes, _: object) -> bytes:
-        return request
-
-    async def serve() -> None:
-        methods = {"Echo": grpc.unary_unary_rpc_method_handler(echo)}
-        server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("echo", methods)])
-        port = server.add_insecure_port("127.0.0.1:0")
-        await server.start()
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-            say(await channel.unary_unary("/echo/Echo")(b"served"))
-        await server.stop(0)
-
-    def work() -> None:
-        signal.alarm(30)
-        producer.send_and_wait("orders", b"child")
-        asyncio.run(serve())
-
-    with Producer(BOOTSTRAP) as producer:
+        before = sockets()
+        forked(lambda: say(len(sockets())))
         producer.send_and_wait("orders", b"parent")
-        asyncio.run(ask_with_asyncio(then=lambda: forked(work)))
+        say(bool(before) and before <= sockets())
 
 
-def untouched() -> None:
-    """A child that makes no call loads no library, and a copy shares the installed file's memory."""
+def closing_the_parents_consumer() -> None:
+    """The child leaves the blocks that it has inherited, as with sys.exit, and runs their loop to its end."""
 
-    def libraries() -> list[str]:
-        mappings = [line.split() for line in Path("/proc/self/maps").read_text().splitlines()]
-        return [words[5].rpartition("/")[2][:6] for words in mappings if words[1] == "r-xp" and "grpc" in words[-1]]
+    async def main() -> None:
+        async with penstock.client.Consumer(BOOTSTRAP, topics="orders", group="g") as consumer:
+            await anext(consumer)
+            member, before = consumer.group_member, sockets()
+            if (pid := os.fork()) == 0:
+                signal.alarm(30)
+                sys.exit()
+            os.waitpid(pid, 0)  # noqa: ASYNC222 - only the child's loop runs
+            await consumer.commit()
+            say(f"{consumer.group_member == member} {before <= sockets()}")
 
-    with Producer(BOOTSTRAP) as producer:
-        producer.send_and_wait("orders", b"parent")
-        say(libraries())
-        forked(lambda: say(libraries()))
-        forked(lambda: (producer.send_and_wait("orders", b"child"), say(libraries())))
+    asyncio.run(main())
 
 
-def with_local_credentials() -> None:
-    """No copy can use these credentials. So the parent's channel is on the installed library."""
+def with_grpcios_credentials() -> None:
+    """The parent's channel is grpcio's. The variable keeps grpcio's own fork handlers from crashing the child."""
 
     def work() -> None:
         tell("local", lambda: Producer(BOOTSTRAP, credentials=local).__enter__().send("orders", b"lost"))
         tell("plain", lambda: Producer(BOOTSTRAP).__enter__().send_and_wait("orders", b"child").offset)
-        tell("own", lambda: ask(insecure_channel(NODE)))
 
     async def main() -> None:
         async with dial(NODE, local, ()):
@@ -355,16 +335,6 @@ def with_local_credentials() -> None:
 
     local = grpc.local_channel_credentials()
     asyncio.run(main())
-
-
-def without_a_copy() -> None:
-    def refuse(_: bytes) -> None:
-        raise PermissionError("no file may be made")
-
-    _system.private_file = refuse
-    with Producer(BOOTSTRAP) as producer:
-        producer.send_and_wait("orders", b"parent")
-        in_children(lambda: tell("send", lambda: producer.send("orders", b"lost")))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,11 @@
 """A program that uses the clients in greenlets: BOOTSTRAP HOST. It prints what it got, and ends without a flush."""
 
 import importlib
+import os
+import signal
 import sys
 import warnings
+from dataclasses import replace
 
 BOOTSTRAP, HOST = sys.argv[1:3]
 
@@ -20,8 +23,6 @@ if HOST != "gevent-preloaded":
 
 import asyncio  # noqa: E402 - after the patch
 import threading  # noqa: E402 - after the patch
-
-import grpc  # noqa: E402 - after the patch
 
 from penstock import client  # noqa: E402 - after the patch
 from penstock.client import blocking  # noqa: E402 - after the patch
@@ -71,14 +72,37 @@ async def with_asyncio() -> None:
         print("topics", len(await admin.list_topics()))
 
 
-async def with_a_channel_of_its_own() -> None:
-    async with grpc.aio.insecure_channel(BOOTSTRAP.split(",")[0]) as channel:
-        await channel.unary_unary("/penstock.v1.ClusterService/GetMetadata")(b"", timeout=60)
+def children_send() -> None:
+    """Each child also lets the greenlets run that it has inherited."""
+    warnings.simplefilter("ignore", DeprecationWarning)
+    for _ in range(3):
+        if (pid := os.fork()) == 0:
+            signal.alarm(60)
+            producer.send_and_wait("children", b"child")
+            producer.close()
+            os._exit(0)
+        print("child", os.waitpid(pid, 0)[1], producer.send_and_wait("children", b"parent").offset)
 
 
-asyncio.run(with_asyncio())
-asyncio.run(with_a_channel_of_its_own())
-requests_take_turns()
-a_callback_waits()
-a_consumer_waits()
-producer.send("orders", b"last")
+def heartbeats_go_on() -> None:
+    with blocking.Consumer(BOOTSTRAP, topics="orders", group=HOST) as consumer:
+        next(iter(consumer))
+        watchdog = consumer._inner._runtime.group._watchdog
+        while not watchdog._beat.address:
+            consumer.poll(0.05)
+        watchdog.alive(replace(watchdog._beat, interval_ms=50))
+        while not watchdog.acknowledged_ms:  # no other greenlet runs
+            pass
+        print("heartbeat")
+    watchdog._thread.join(60)
+
+
+if sys.argv[3:] == ["heartbeats"]:  # it needs real nodes
+    heartbeats_go_on()
+else:
+    asyncio.run(with_asyncio())
+    requests_take_turns()
+    a_callback_waits()
+    a_consumer_waits()
+    children_send()
+    producer.send("orders", b"last")

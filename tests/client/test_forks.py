@@ -12,7 +12,6 @@ from tests.client.certificates.made import certificates, server_credentials
 from tests.client.conftest import ServedCluster
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")]
-COPIES_AT_ONCE = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="only Linux has files in memory")
 PROJECT = Path(__file__).parents[2]
 MADE = "was made in process PARENT; make one in each process, after the fork"
 
@@ -89,23 +88,15 @@ def test_credentials_from_before_the_fork_work_in_a_child(served: ServedCluster,
     assert run(served, "with_tls", str(folder)) == ["tls: 1", "of grpc: 2", "own: GetMetadataResponse", "exit 0"]
 
 
-def test_credentials_that_no_copy_can_use_say_so_in_a_child(served: ServedCluster) -> None:
+def test_grpcios_credentials_that_the_parent_has_used_say_so_in_a_child(served: ServedCluster, monkeypatch) -> None:
     served.cluster.create("orders")
-    local, *others = run(served, "with_local_credentials")
-    assert local.startswith("local: ClientClosedError: these credentials belong to the gRPC of the parent process")
-    assert others == ["plain: 0", "own: GetMetadataResponse"]
+    monkeypatch.setenv("GRPC_ENABLE_FORK_SUPPORT", "0")
+    local, plain = run(served, "with_grpcios_credentials")
+    assert local.startswith("local: ClientClosedError: process PARENT has used grpcio's own credentials")
+    assert plain == "plain: 0"
 
 
-@pytest.mark.parametrize(
-    ("parent", "calls"),
-    [
-        ("nothing", 4),
-        pytest.param("idle channel", 6, marks=COPIES_AT_ONCE),
-        ("used channel", 4),
-        ("asyncio", 2),
-        ("no copy at once", 4),
-    ],
-)
+@pytest.mark.parametrize(("parent", "calls"), [("nothing", 4), ("idle channel", 6)])
 def test_a_childs_own_calls_work_before_and_after_it_uses_a_client(
     served: ServedCluster, parent: str, calls: int
 ) -> None:
@@ -114,21 +105,15 @@ def test_a_childs_own_calls_work_before_and_after_it_uses_a_client(
     assert [record.value for record in served.cluster.records("orders")] == [b"parent", *[b"child"] * 3, b"parent"]
 
 
-def test_a_childs_own_calls_work_without_grpcios_fork_support(served: ServedCluster, monkeypatch) -> None:
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_a_client_does_not_start_grpcio(served: ServedCluster) -> None:
     served.cluster.create("orders")
-    monkeypatch.setenv("GRPC_ENABLE_FORK_SUPPORT", "0")
-    assert run(served, "without_fork_support") == ["GetMetadataResponse GetMetadataResponse on the copy: True"]
+    assert run(served, "without_threads") == ["True"]
 
 
-def test_a_child_serves_with_asyncio_while_its_parent_runs_it(served: ServedCluster) -> None:
+def test_a_child_holds_none_of_its_parents_connections(served: ServedCluster) -> None:
     served.cluster.create("orders")
-    assert run(served, "with_a_server") == ["b'served'"]
-
-
-@COPIES_AT_ONCE
-def test_a_copy_runs_the_installed_files_code_and_is_loaded_only_for_a_client(served: ServedCluster) -> None:
-    served.cluster.create("orders")
-    assert run(served, "untouched") == [str(["cygrpc"] * count) for count in (2, 2, 3)]
+    assert run(served, "holding_no_connection") == ["0", "True"]
 
 
 def test_a_child_leaves_its_parents_transaction_alone(served: ServedCluster) -> None:
@@ -139,10 +124,3 @@ def test_a_child_leaves_its_parents_transaction_alone(served: ServedCluster) -> 
         "exit 0",
     ]
     assert served.cluster.transactions.committed("orders") == [b"parent"]
-
-
-def test_a_child_that_cannot_load_grpc_again_says_what_to_do(served: ServedCluster) -> None:
-    served.cluster.create("orders")
-    said, ended = run(served, "without_a_copy")
-    assert said.startswith("send: ClientClosedError: no client can be opened in this process: process PARENT forked it")
-    assert ("no file may be made" in said, ended) == (True, "exit 0")

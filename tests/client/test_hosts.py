@@ -32,8 +32,10 @@ def run(module: str, *arguments: str) -> list[str]:
 )
 def test_greenlets(served: ServedCluster, host: str) -> None:
     served.cluster.create("orders")
+    served.cluster.create("children")
     said = run("hosted_program", served.cluster.bootstrap(), host)
-    assert said == ["topics 1", "offsets True loop False", "loop during a callback False", "read b'awaited'"]
+    assert said[4:] == ["child 0 1", "child 0 3", "child 0 5"]
+    assert said[:4] == ["topics 2", "offsets True loop False", "loop during a callback False", "read b'awaited'"]
     assert [record.value for record in served.cluster.records("orders")] == [b"0"] * 20 + [b"awaited", b"last"]
 
 

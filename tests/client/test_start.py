@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 import penstock.client
-from penstock.client.network import forks
 from tests.client.conftest import ServedCluster
 from tests.coverage import probe
 
@@ -64,8 +63,7 @@ def test_a_producer_loads_no_other_client_and_nothing_after_its_import(
     served.cluster.create("t")
     others = [f"penstock.client.{name}" for name in ("admin", "consumer", "cli", "places", "schemas.avro")]
     others += ["sqlite3", "cryptography", "pydantic", "opentelemetry", "typer", "rich"]
-    copies = ["late: grpc._cython.cygrpc"] * forks.COPIES_AT_ONCE  # no import: it takes no lock, and works at the exit
-    assert output_of(PRODUCES, served.cluster.bootstrap(), *others) == copies
+    assert output_of(PRODUCES, served.cluster.bootstrap(), *others) == []
     assert {record.value for record in served.cluster.records("t")} == {b"asyncio", b"at the exit"}
 
 

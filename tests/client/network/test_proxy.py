@@ -1,15 +1,19 @@
 """HTTP proxies that the environment names: when a client uses one, and the errors that name it."""
 
 import asyncio
+import contextlib
 import socket
 from collections.abc import AsyncIterator, Iterator
 
+import grpc
 import pytest
 
-from penstock.client import Admin
+from penstock.client import Admin, tls
 from penstock.client.errors import RefusedError
+from penstock.client.network.channels import dial
 from penstock.client.network.http_proxy import EXCEPTIONS, VARIABLES, proxy_for
-from tests.client.reference_server import Cluster
+from tests.certificates import Authority
+from tests.client.reference_server import Cluster, reference_cluster
 
 pytestmark = pytest.mark.long
 
@@ -100,3 +104,49 @@ async def test_an_error_names_a_proxy_that_forbids_the_connection(forbidding: st
     async with Admin(BROKER) as admin:
         with pytest.raises(RefusedError, match=f"HTTP proxy {forbidding}, which https_proxy names: .* code 403; to"):
             await admin.list_topics()
+
+
+@contextlib.asynccontextmanager
+async def tunnel_to(address: str, answer: bytes = b"HTTP/1.1 200 OK\r\nVia: test\r\n\r\n"):
+    """Run a proxy that connects everybody to this address. Yield its address, and the requests that it has got."""
+    requests = []
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while data := await reader.read(65_536):
+                writer.write(data)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        behind = await asyncio.open_connection(*address.split(":"))
+        writer.write(answer)
+        await asyncio.gather(copy(reader, behind[1]), copy(behind[0], writer))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", requests
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_call_goes_through_the_proxy(environment, tmp_path, has_tls: bool) -> None:
+    authority = Authority(tmp_path)
+    files = authority.issue("node", "broker.test")
+    served = grpc.ssl_server_credentials([(files.key.read_bytes(), files.certificate.read_bytes())])
+    async with (
+        reference_cluster(1, served if has_tls else None) as cluster,
+        tunnel_to(cluster.bootstrap()) as (proxy, requests),
+    ):
+        environment.setenv("https_proxy", f"http://alice:p%40ss@{proxy}")
+        async with Admin(BROKER, credentials=tls(authority.path) if has_tls else None) as admin:
+            assert await admin.list_topics() == []
+    login = "Proxy-Authorization: Basic YWxpY2U6cEBzcw=="
+    assert set(requests) == {f"CONNECT {BROKER} HTTP/1.1\r\nHost: {BROKER}\r\n{login}\r\n\r\n".encode()}
+
+
+@pytest.mark.parametrize(
+    ("answer", "why"), [(b"SSH-2.0\r\n\r\n", "is not HTTP"), (b"x" * 20_000, "more than 16384")], ids=["other", "long"]
+)
+async def test_an_answer_that_no_proxy_gives(environment, cluster: Cluster, answer: bytes, why: str) -> None:
+    async with tunnel_to(cluster.brokers[1].address, answer) as (proxy, _):
+        environment.setenv("https_proxy", f"http://{proxy}")
+        async with dial(BROKER, None, ()) as channel:
+            assert why in await channel.unary_unary("/t.T/Echo")(b"").details()

@@ -19,6 +19,7 @@ from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.protocol.address import Address
 from penstock.protocol.loop_grpc.channel import LoopChannel
 from tests import waiting
+from tests.nghttp2 import http2_by
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.network import Network
 from tests.simulation.kernel.rpc import SimChannel, SimServer
@@ -31,10 +32,11 @@ until = partial(waiting.until, timeout_s=None, every_s=0.002)
 
 
 class RealWorld:
-    """gRPC on loopback. Each end is by "grpcio" or by "nghttp2"."""
+    """gRPC on loopback. Each end is by "grpcio" or by "nghttp2", and the client also by "h2"."""
 
     def __init__(self, client: str = "grpcio", server: str = "grpcio") -> None:
-        self._is_channel_on_loop, self._is_server_on_loop = client == "nghttp2", server == "nghttp2"
+        self._is_channel_on_loop, self._is_server_on_loop = client != "grpcio", server == "nghttp2"
+        self._client = client
         self._port = 0
         self._channels: list[Any] = []
         self._server: Any = None
@@ -72,7 +74,8 @@ class RealWorld:
     def channel(self) -> Any:
         address = Address("127.0.0.1", self._port)
         if self._is_channel_on_loop:
-            channel: Any = LoopChannel(address, None, CHANNEL_OPTIONS, in_lookup_thread)
+            with http2_by(self._client):
+                channel: Any = LoopChannel(address, None, CHANNEL_OPTIONS, in_lookup_thread)
         else:
             channel = grpc.aio.insecure_channel(str(address), CHANNEL_OPTIONS)
         self._channels.append(channel)

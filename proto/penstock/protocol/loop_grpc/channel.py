@@ -22,7 +22,7 @@ from penstock.protocol.address import Address
 from penstock.protocol.certificate_names import is_valid_for
 from penstock.protocol.http2.connection import ConnectionLimits, Http2Connection
 from penstock.protocol.http2.library import client_sessions
-from penstock.protocol.http2.session import GOAWAY, SETTINGS
+from penstock.protocol.http2.session import GOAWAY, PING_ACK, SETTINGS, NewSession
 from penstock.protocol.ip_addresses import address_of, address_uri
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.protocol.loop_grpc.calls import ClientCall, Codec
@@ -39,6 +39,8 @@ RESOLVE_KNOWN_S = 0.25
 """The longest wait for the addresses of a name whose previous addresses have not failed."""
 GREETING_S = 3.0
 """The timeout for TLS and the server's SETTINGS after TCP has connected. They take several turns of a busy loop."""
+LATE_S = 1.0
+"""A quiet connection is pinged. If nothing is read for this much longer, the event loop may have been blocked."""
 BACKOFF_FACTOR = 1.6
 BACKOFF_JITTER = 0.2
 LAST_STREAM = (1 << 31) - 1
@@ -58,6 +60,7 @@ class LoopChannel:
     ) -> None:
         """`tls` must not check the host name: the channel does that."""
         self._address, self._tls, self._in_thread = address, tls, in_thread
+        self._new_session = client_sessions()
         self._first_hop = address
         """Where the socket connects to."""
         self._user_agent = "grpc-python-penstock"
@@ -250,12 +253,10 @@ class LoopChannel:
             self._resolved_s = loop.time()
         return self._targets
 
-    def _new_connection(self) -> "ClientConnection":
-        return ClientConnection(self._limits.connection._replace(greeting_s=GREETING_S), self._retire)
-
     async def _greet(self, connected: socket.socket) -> "ClientConnection":
         """Begin TLS and HTTP/2, and wait for the server's SETTINGS or the connection's end. Raises ConnectError."""
-        connection = self._new_connection()
+        limits = self._limits.connection._replace(greeting_s=GREETING_S)
+        connection = ClientConnection(limits, self._new_session, self._retire)
         tls: dict[str, Any] = {}
         if self._tls is not None:
             name = self._address.host.removesuffix(".")  # RFC 6066, 3
@@ -340,28 +341,40 @@ def _end_of(call: ClientCall) -> "asyncio.Future[None]":
 class ClientConnection(Http2Connection):
     """The connection to a server."""
 
-    def __init__(self, limits: ConnectionLimits, retire: Callable[["ClientConnection"], None]) -> None:
-        super().__init__(limits, client_sessions())
+    def __init__(
+        self, limits: ConnectionLimits, new_session: NewSession, retire: Callable[["ClientConnection"], None]
+    ) -> None:
+        super().__init__(limits, new_session)
         self._retire = retire
-        self.read_at_s = real_monotonic_s()
-        """When something has last arrived. Not by the loop's clock, which may stand still while it is blocked."""
+        self._read_at_s = real_monotonic_s()  # the loop's own clock may stand still while it is blocked
+        self._is_in_doubt = False  # from a read that came late until the answer to a ping
         self.settled = asyncio.Event()
         """Set when the server's SETTINGS have arrived, or the connection has ended."""
         self.refusal = ""
         """Why the connection takes no calls. Empty if it does, or still may."""
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether the event loop may have been blocked, and the server may have closed the connection meanwhile."""
+        return self._is_in_doubt or real_monotonic_s() - self._read_at_s > self.limits.keepalive_s + LATE_S
+
     def data_received(self, data: bytes) -> None:
         """See Http2Connection."""
-        self.read_at_s = real_monotonic_s()
+        if self.is_open and self.is_behind and not self._is_in_doubt:
+            self._is_in_doubt = True  # the end may wait behind this data
+            self.session.ping()
+        self._read_at_s = real_monotonic_s()
         super().data_received(data)
 
     def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
         """Ignore the response to a call that has already ended."""
 
     def on_signal(self, kind: int) -> None:
-        """Handle the server's first SETTINGS, or its GOAWAY."""
+        """Handle the server's first SETTINGS, its answer to a ping, or its GOAWAY."""
         if kind == SETTINGS:
             self.settled.set()
+        elif kind == PING_ACK:
+            self._is_in_doubt = False
         elif kind == GOAWAY:
             self.on_ended("GOAWAY received")
 

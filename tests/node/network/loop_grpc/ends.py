@@ -11,6 +11,7 @@ import grpc
 from penstock.node.cluster.peers import channel_to
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
+from tests.nghttp2 import http2_by
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -107,7 +108,8 @@ class Served(NamedTuple):
         return self._replace(address=self.address._replace(host=host))
 
     def channel(self, library: str = "grpcio", **given: int) -> Any:
-        return channel_to(self.address, None, options(**PATIENT_CHANNEL | given), on_loop=library == "nghttp2")
+        with http2_by(library):
+            return channel_to(self.address, None, options(**PATIENT_CHANNEL | given), on_loop=library != "grpcio")
 
 
 @contextlib.asynccontextmanager

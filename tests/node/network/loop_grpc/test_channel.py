@@ -21,17 +21,23 @@ from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.tls import PeerTlsSettings
 from penstock.protocol.address import Address
 from penstock.protocol.connecting import plain_reason
+from penstock.protocol.http2.connection import ALL_FRAMES
+from penstock.protocol.http2.h2_session import H2Session
+from penstock.protocol.http2.library import nghttp2_session
+from penstock.protocol.http2.session import CLOSED, DATA
 from penstock.protocol.loop_grpc import channel as module
 from penstock.protocol.loop_grpc import dialing
+from penstock.protocol.loop_grpc.headers import request_block
 from tests import grpcio
 from tests.certificates import Authority
-from tests.nghttp2 import LIBRARIES, needs_nghttp2
+from tests.nghttp2 import OF_CHANNELS, OF_LOOP_CHANNELS, http2_by, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, code_of, frame, serving
 
 pytestmark = [pytest.mark.long, needs_nghttp2]
 Code = grpc.StatusCode
 State = grpc.ChannelConnectivity
+libraries = pytest.mark.parametrize("library", OF_LOOP_CHANNELS)
 
 
 @contextlib.asynccontextmanager
@@ -51,7 +57,9 @@ async def answering(greeting: bytes, answer: bytes, library: str = "nghttp2", **
     address = Address(*server.sockets[0].getsockname())
     try:
         async with asyncio.timeout(ends.WAIT_S):
-            async with channel_to(address, None, ends.options(**given), on_loop=library == "nghttp2") as channel:
+            with http2_by(library):
+                channel = channel_to(address, None, ends.options(**given), on_loop=library != "grpcio")
+            async with channel:
                 yield channel
     finally:
         server.close()
@@ -67,7 +75,7 @@ def _status(number: int) -> bytes:
     return frame(ends.HEADERS, b"\0" + ends.text(b":status") + ends.text(b"%d" % number), LAST, 1)
 
 
-@pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.parametrize("library", OF_CHANNELS)
 @pytest.mark.parametrize(
     ("answer", "code"),
     [
@@ -83,23 +91,97 @@ async def test_an_answer_without_a_status_gets_one(library: str, answer: bytes, 
         assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is code
 
 
-async def test_a_call_that_goaway_has_overtaken_is_unavailable() -> None:
-    async with answering(GREETING, frame(ends.GOAWAY, bytes(8))) as channel:
+@libraries
+async def test_a_call_that_goaway_has_overtaken_is_unavailable(library: str) -> None:
+    async with answering(GREETING, frame(ends.GOAWAY, bytes(8)), library) as channel:
         assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
         assert channel.get_state() is State.IDLE
 
 
-async def test_a_server_that_answers_no_ping_is_given_up() -> None:
-    async with answering(GREETING, b"", keepalive_time_ms=50, http2__ping_timeout_ms=50) as channel:
+def _field(name: bytes, value: bytes) -> bytes:
+    return b"\0" + ends.text(name) + ends.text(value)
+
+
+def _response(*more: bytes) -> bytes:
+    begin = frame(ends.HEADERS, _field(b":status", b"200") + b"".join(more), ends.END_HEADERS, 1)
+    return (
+        begin
+        + frame(ends.DATA, ends.message(b"done"), 0, 1)
+        + frame(ends.HEADERS, _field(b"grpc-status", b"0"), LAST, 1)
+    )
+
+
+@libraries
+async def test_a_call_that_the_server_has_taken_ends_after_goaway(library: str) -> None:
+    goaways = b"".join(frame(ends.GOAWAY, last.to_bytes(4) + bytes(4)) for last in (module.LAST_STREAM, 1))
+    async with answering(GREETING, goaways + frame(ends.PING, bytes(8)) + _response(), library) as channel:
+        assert await channel.unary_unary("/t.T/Echo")(b"") == b"done"
+        assert channel.get_state() is State.IDLE
+
+
+@libraries
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [
+        (frame(ends.GOAWAY, bytes(4)), Code.UNAVAILABLE),
+        (frame(ends.DATA, bytes(20_000), 0, 1), Code.UNAVAILABLE),
+        (frame(ends.HEADERS, b"\xff" * 20, LAST, 1), Code.UNAVAILABLE),
+        (_response(_field(b"x", b"a\ngrpc-status\x000")), Code.INTERNAL),
+        (_response(_field(b"x", b"a" * 3_000)), Code.RESOURCE_EXHAUSTED),
+    ],
+    ids=["short goaway", "long frame", "no hpack", "separators", "long headers"],
+)
+async def test_a_malformed_answer_fails_the_call(library: str, answer: bytes, code: grpc.StatusCode) -> None:
+    limits = {"http2__max_frame_size": 16_384, "absolute_max_metadata_size": 2_000, "max_metadata_size": 2_000}
+    async with answering(GREETING, answer, library, **limits) as channel:
+        assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is code
+
+
+@pytest.mark.parametrize("new_session", [H2Session, nghttp2_session])
+def test_a_server_that_pings_and_reads_nothing_is_given_up(new_session: Any) -> None:
+    session = new_session([], (65_535, 16_384, 16_384, 100))
+    with pytest.raises(ConnectionError):
+        session.receive(GREETING + frame(ends.PING, bytes(8)) * 11_000, ALL_FRAMES)
+
+
+@pytest.mark.parametrize("new_session", [H2Session, nghttp2_session])
+def test_frames_may_arrive_byte_by_byte(new_session: Any) -> None:
+    events: list[Any] = []
+    session = new_session(events, (65_535, 16_384, 16_384, 100))
+    session.end(session.request(request_block("a", "/t.T/Echo", "test", is_secure=False)))
+    session.output()
+    for byte in GREETING + frame(ends.GOAWAY, (1).to_bytes(4) + bytes(4)) + _response():
+        assert not session.is_over()
+        session.receive(bytes((byte,)), ALL_FRAMES)
+    session.output()
+    assert b"".join(value for kind, _, value in events if kind == DATA) == ends.message(b"done")
+    assert (events[-1], session.is_over()) == ((CLOSED, 1, 0), True)
+
+
+async def test_a_channel_connects_although_its_task_was_cancelled() -> None:
+    async with serving() as served, served.channel("nghttp2") as channel:
+        others = asyncio.all_tasks()
+        call = channel.unary_unary("/t.T/Echo")(b"here")
+        (connecting,) = asyncio.all_tasks() - others
+        connecting.cancel()
+        assert await call == b"here"
+
+
+@libraries
+async def test_a_server_that_answers_no_ping_is_given_up(library: str) -> None:
+    async with answering(GREETING, b"", library, keepalive_time_ms=50, http2__ping_timeout_ms=50) as channel:
         call = channel.unary_unary("/t.T/Echo")(b"")
         assert (await call.code(), await call.details()) == (Code.UNAVAILABLE, "ping timeout")
         assert channel.get_state() is State.IDLE
 
 
 @pytest.mark.parametrize("greeting", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
-async def test_a_server_that_does_not_greet_is_not_connected(greeting: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+@libraries
+async def test_a_server_that_does_not_greet_is_not_connected(
+    library: str, greeting: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "GREETING_S", 0.05)
-    async with answering(greeting, b"") as channel:
+    async with answering(greeting, b"", library) as channel:
         assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
         assert channel.get_state() is State.TRANSIENT_FAILURE
 

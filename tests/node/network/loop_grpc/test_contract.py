@@ -15,7 +15,7 @@ from penstock.node.services.rpc.server import MAX_STREAMS_PER_CONNECTION
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import WINDOW_BYTES
 from penstock.protocol.loop_grpc.options import HELD_MESSAGES
-from tests.nghttp2 import LIBRARIES, needs_nghttp2
+from tests.nghttp2 import LIBRARIES, OF_CHANNELS, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import code_of, raw_client, serving
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.long
 Code = grpc.StatusCode
 MIB = 1 << 20
 servers = pytest.mark.parametrize("server", LIBRARIES)
-clients = pytest.mark.parametrize("client", LIBRARIES)
+clients = pytest.mark.parametrize("client", OF_CHANNELS)
 
 
 @servers

@@ -1,0 +1,104 @@
+"""Clients on each of their libraries against real nodes: a loop that is blocked, a fork, and nodes that stop."""
+
+import asyncio
+import contextlib
+import os
+import time
+from dataclasses import replace
+from functools import partial
+
+import psutil
+import pytest
+
+from penstock.client import Admin, Consumer, Producer
+from penstock.client.network.channels import dial, dial_with_grpcio
+from tests.client.test_hosts import run
+from tests.cluster.conftest import CALM
+from tests.cluster.groups.group_consuming import Heard, new_group, read, topic
+from tests.cluster.reading import healthy, read_all
+from tests.cluster.writing import Writer, check
+from tests.names import new_name
+from tests.nghttp2 import MISSING, OF_LOOP_CHANNELS, http2_by
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    return start_cluster(**CALM, client_ping_timeout_ms=2_000)
+
+
+def dial_with(library, *arguments):
+    with http2_by(library):
+        return (dial_with_grpcio if library == "grpcio" else dial)(*arguments)
+
+
+def connections():
+    return {one.laddr for one in psutil.Process().net_connections() if one.status == psutil.CONN_ESTABLISHED}
+
+
+@pytest.mark.parametrize("library", OF_LOOP_CHANNELS)
+async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_nothing(cluster, library):
+    boot, heard, others = cluster.bootstrap, Heard(), connections()
+    with http2_by(library):
+        name = await topic(boot, 1, records=2)
+        async with (
+            Consumer(boot, group=new_group(), topics=name, listener=heard) as member,
+            Consumer(boot, queue=new_name("queue"), topics=name, start="earliest") as worker,
+            Producer(boot, idempotence=False) as producer,
+            Admin(boot) as admin,
+        ):
+            await producer.send_and_wait(name, b"2")
+            await admin.list_topics()
+            job = await anext(worker)
+            assert (await read(member, 1))[0].offset == 0
+            before, events, own = member.group_member, list(heard.events), connections() - others
+            began_s = time.monotonic()
+            wait_until(
+                lambda: not own & connections() and time.monotonic() - began_s > float(os.environ.get("BLOCK", "0"))
+            )
+            # Both would have an unknown outcome if they were written to the connections that are closed.
+            sending, creating = producer.send_and_wait(name, b"3"), admin.create_topic(new_name("topic"))
+            assert (await asyncio.gather(sending, creating))[0].offset == 3
+            assert [record.value for record in await read(member, 3)] == [b"1", b"2", b"3"]
+            await member.commit()
+            assert (member.group_member, heard.events) == (before, events)
+            jobs = [job, *[await anext(worker) for _ in range(3)]]
+            assert [(one.offset, one.delivery_count) for one in jobs] == [(offset, 1) for offset in range(4)]
+
+
+@pytest.fixture(scope="module")
+def with_orders(cluster):
+    asyncio.run(topic(cluster.bootstrap, 1, records=1, name="orders"))
+    return cluster.bootstrap
+
+
+@pytest.mark.parametrize("host", ["gevent", "gevent-preloaded", "gevent-with-threads", "eventlet"])
+def test_heartbeats_go_on_while_a_greenlet_does_not_yield(with_orders, host):
+    assert run("hosted_program", with_orders, host, "heartbeats") == ["heartbeat"]
+
+
+def test_a_child_that_closes_its_parents_consumer_leaves_it_in_its_group(with_orders):
+    assert run("forking_program", with_orders, "closing_the_parents_consumer") == ["True True"]
+
+
+@pytest.mark.own_cluster
+async def test_calls_finish_while_each_node_stops(cluster):
+    async with contextlib.AsyncExitStack() as stack:
+        admin, writers = await stack.enter_async_context(Admin(cluster.bootstrap)), {}
+        for library in ("grpcio", "h2", *([] if MISSING else ["nghttp2"])):
+            await admin.create_topic(library, assignments=[[1, 2, 3], [2, 1, 3], [3, 1, 2]])
+            producer = Producer(cluster.bootstrap, linger_ms=1)
+            producer._dependencies = replace(producer._dependencies, dial=partial(dial_with, library))
+            writers[library] = Writer(await stack.enter_async_context(producer), library)
+        for node_id in cluster.node_ids:
+            await asyncio.gather(*(writer.more(100) for writer in writers.values()))
+            await asyncio.to_thread(cluster.stop, [node_id])
+            await asyncio.to_thread(cluster.start)
+            await asyncio.to_thread(cluster.wait_serving)
+            await healthy(cluster)
+        for writer in writers.values():
+            await writer.stop()
+    for library, writer in writers.items():
+        check(writer, await read_all(cluster.bootstrap, library))
