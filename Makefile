@@ -1,4 +1,4 @@
-# Everything runs from a virtual environment of its own (.venv); nothing else is needed than Python 3.11+ and make.
+# Everything runs from a virtual environment of its own (.venv); nothing else is needed than Python 3.14+ and make.
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -14,14 +14,10 @@ UV := PATH="$(abspath $(BIN)):$$PATH" uv
 VERSIONS := --constraints requirements.lock --build-constraints requirements.lock
 # For whoever activates the environment.
 PIP := 'pip>=25'
-FAILED = { echo "The installation failed; the reason is above. If it is the network, repeat the command when there is one." >&2; $(OTHER_PYTHON); exit 1; }
-# The newest Python for which all that has C code has a wheel, and the newest that is tested (docs/install.md).
-PYTHON_WITH_WHEELS := 14
-PYTHON_TESTED := 15
-OTHER_PYTHON = $(BIN)/python -c 'import sys; sys.exit(sys.version_info[1] <= $(PYTHON_WITH_WHEELS))' && echo "If a package could not be built, it has no wheel for $$($(BIN)/python -V). Penstock runs on Python 3.11 to 3.$(PYTHON_TESTED); after 3.$(PYTHON_WITH_WHEELS) it needs a C compiler, Python's headers and patch. Try: rm -r $(VENV) && make PYTHON=python3.$(PYTHON_WITH_WHEELS) $(MAKECMDGOALS)" >&2
+FAILED = { echo "The installation failed; the reason is above. If it is the network, repeat the command when there is one." >&2; exit 1; }
 
 define ENVIRONMENT
-@test -e $(BIN)/activate || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Penstock needs Python 3.11 or newer; $(PYTHON) is older. Try: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
+@test -e $(BIN)/activate || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "Penstock needs Python 3.14 or newer; $(PYTHON) is older. Try: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
 @test -e $(BIN)/activate || $(PYTHON) -m venv --without-pip $(VENV)
 @$(UV) pip install --help 2>/dev/null | grep -q -e --build-constraints || { \
 	echo "fetching uv, which installs the rest"; \
@@ -51,7 +47,7 @@ $(VENV)/.installed-%: $(INSTALLED)
 
 lock: ## renew requirements.lock: the newest versions that pyproject.toml allows
 	$(ENVIRONMENT)
-	@printf '%s\n' $(PIP) uv | $(UV) pip compile --quiet --upgrade --universal --python-version 3.11 --all-extras \
+	@printf '%s\n' $(PIP) uv | $(UV) pip compile --quiet --upgrade --universal --python-version 3.14 --all-extras \
 		--annotation-style line --custom-compile-command 'make lock' --output-file requirements.lock pyproject.toml - || $(FAILED)
 
 # The proxies of the chaos suite's links. Nothing fails without them: what needs them is skipped and says how to get them.
@@ -215,7 +211,7 @@ record-release: $(VENV)/.installed-test ## record in tests/released what a relea
 test-sanitized: ## the compiled modules' tests and the fuzzing, with ASan and UBSan (Linux, GCC): PYTEST_ARGS='--hypothesis-profile fuzz'
 	@.ci/sanitized $(PYTEST_ARGS)
 
-test-pythons: ## `make test` on each Python from 3.11 on that is found
+test-pythons: ## `make test` on each Python from 3.14 on that is found
 	@$(PYTHON) tests/pythons.py $(PYTEST_ARGS)
 
 # The same tests with other versions than the locked ones, each in an environment of its own.

@@ -15,7 +15,7 @@ from setuptools import Extension, setup
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
-STABLE_ABI = "cp311"
+STABLE_ABI = "cp314"
 """One wheel serves this version of CPython and all later ones."""
 PARTS = "proto/penstock/protocol"
 """Has what the compiled modules have in common."""

@@ -50,7 +50,7 @@ def open_connections() -> list[Connection] | None:
         return None
     try:
         return [found for family in (socket.AF_INET, socket.AF_INET6) for found in _dump(family)]
-    except (OSError, _UnavailableError):
+    except OSError, _UnavailableError:
         return None
 
 

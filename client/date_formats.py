@@ -220,7 +220,7 @@ def _on_day(day: date, text: str) -> WrittenTime:
         if hour == 24 and not any(clock):
             day, hour = day + timedelta(days=1), 0
         local = datetime.combine(day, time(hour, *clock))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise DateError("") from None
     return WrittenTime(_in_zone(local, match["zone"]), fraction[6:].rstrip("0"), has_clock=True)
 

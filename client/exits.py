@@ -144,7 +144,7 @@ def flush_all() -> None:
     try:
         concurrent.futures.wait(flushes.values(), EXIT_S)
         occasion = f"{EXITING}, and waited {EXIT_S:g} s for the cluster"
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         occasion = f"{EXITING}, and its wait for the cluster was interrupted"
     _close([one for one, flush in flushes.items() if not flush.done()], 0.0, occasion)
 

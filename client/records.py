@@ -2,9 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, Literal, NamedTuple, TypeAlias
-
-from typing_extensions import TypeVar
+from typing import Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
 from penstock.protocol.errors import PenstockError
 

@@ -19,8 +19,7 @@ T = TypeVar("T")
 
 def spawn_now(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     """Make a task that runs at once, until its first wait. With Python 3.11 it begins in the loop's next turn."""
-    if sys.version_info >= (3, 12):
-        return asyncio.Task(work, loop=asyncio.get_running_loop(), eager_start=True)
+    return asyncio.Task(work, loop=asyncio.get_running_loop(), eager_start=True)
     return spawn(work)
 
 

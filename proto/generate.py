@@ -1,5 +1,6 @@
 """Generate the Python stubs beside the .proto files, or with --check lint and compare with the committed ones."""
 
+import re
 import subprocess
 import sys
 import tempfile
@@ -11,6 +12,8 @@ RECORDED = ROOT.parent / "tests" / "released" / "recorded"
 RELEASED = RECORDED / (RECORDED / "releases.txt").read_text().split()[-1] / "messages.binpb"
 """The messages of the latest release, which has all that the earlier ones had."""
 GENERATED = ("*_pb2.py", "*_pb2.pyi", "*_pb2_grpc.py", "*_pb2_grpc.pyi")
+OLDEST_GRPCIO = "1.80.0"
+"""As in pyproject.toml. Stubs refuse a grpcio that is older than their generator, but they need nothing newer."""
 
 
 def generate(out: Path) -> None:
@@ -25,6 +28,8 @@ def generate(out: Path) -> None:
     stubs = [f"--grpc_python_out={out}", f"--mypy_grpc_out=quiet:{out}"]
     subprocess.run([*command, *plugins, *messages, *map(str, sources)], check=True)  # noqa: S603  our own arguments
     subprocess.run([*command, *plugins, *stubs, *map(str, services)], check=True)  # noqa: S603  our own arguments
+    for stub in out.rglob("*_pb2_grpc.py"):
+        stub.write_text(re.sub(r"(?<=GRPC_GENERATED_VERSION = ')[^']+", OLDEST_GRPCIO, stub.read_text()))
 
 
 def lint() -> int:

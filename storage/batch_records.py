@@ -106,9 +106,9 @@ def contents_of(batch: LogBatch) -> BatchRecords | None:
         if contents.keys is not None:
             return contents
         offsets = [survivor.offset for survivor in contents.survivors()]
-    except (ValueError, KeyError, DecodeError):
+    except ValueError, KeyError, DecodeError:
         return None
-    in_order = all(map(lt, offsets, offsets[1:])) and (not offsets or offsets[-1] <= batch.last_offset)
+    in_order = all(map(lt, offsets, offsets[1:], strict=False)) and (not offsets or offsets[-1] <= batch.last_offset)
     return contents if in_order and len(offsets) == batch.header.record_count else None
 
 

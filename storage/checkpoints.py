@@ -128,7 +128,7 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
     except DamagedBlockError as error:
         damage = DamagedBlockError(error.key, error.start, error.end, error.segment, error.what)  # drops the traceback
         return SegmentWriteResult([], encode(pending), None, is_refused=True, damage=damage)
-    except (CommitFailedError, DamagedStoreError):
+    except CommitFailedError, DamagedStoreError:
         raise
     except STRUCTURE_ERRORS as error:
         raise layout.damaged(str(error)) from error

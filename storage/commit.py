@@ -103,7 +103,7 @@ class Committer:
         except DamagedBlockError as error:
             self._store.environment.report_damage(error)
             return self._halved(writes, error)
-        except (CommitFailedError, DamagedStoreError):
+        except CommitFailedError, DamagedStoreError:
             raise
         except Exception as error:  # noqa: BLE001  a bug in one write must not fail the others
             if len(writes) == 1:

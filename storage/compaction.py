@@ -355,9 +355,9 @@ class BatchRewriter:
             keys = [record.key for record in contents.survivors() if record.key is not None]
             return self._judge_each(row, contents.survivors(), iter(self._key_map.latest(keys)))
         latest, offsets = self._key_map.latest(contents.keys), range(batch.base_offset, batch.last_offset + 1)
-        if batch.base_offset >= self._log_start and all(map(le, latest, offsets)):  # it has no tombstones
+        if batch.base_offset >= self._log_start and all(map(le, latest, offsets, strict=False)):  # it has no tombstones
             return _FilterResult(None, 0, 0)
-        if latest and all(map(gt, latest, offsets)):
+        if latest and all(map(gt, latest, offsets, strict=False)):
             return _FilterResult([], 0, 0)
         return self._judge_each(row, contents.survivors(), iter(latest))
 

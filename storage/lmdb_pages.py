@@ -283,7 +283,7 @@ class LmdbPageReader:
                 raise damaged(f"a list of free pages of {self.path} has {len(value)} bytes")
             numbers = memoryview(value).cast("Q")
             listed = numbers[1 : numbers[0] + 1]
-            if len(listed) != numbers[0] or any(map(int.__le__, listed, listed[1:])):
+            if len(listed) != numbers[0] or any(map(int.__le__, listed, listed[1:], strict=False)):
                 raise damaged(f"a list of free pages of {self.path} is not in order")
             if listed:
                 self._check_run(listed[-1], listed[0] - listed[-1] + 1)

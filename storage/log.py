@@ -61,7 +61,7 @@ def _repeated(read: Callable[P, T]) -> Callable[P, T]:
         while True:
             try:
                 return read(*args, **kwargs)
-            except (SegmentGoneError, SnapshotRevokedError):
+            except SegmentGoneError, SnapshotRevokedError:
                 continue
 
     return repeated

@@ -174,7 +174,7 @@ class OldFormatStore:
                 if seal(key, row[CRC_BYTES:]) != row:
                     raise damaged(f"the checksum of the row with key {key.hex()} is wrong")
             count, keys = count + len(rows), [keys[-1], *(key for key, _ in rows)]
-            if any(map(ge, keys, keys[1:])):
+            if any(map(ge, keys, keys[1:], strict=False)):
                 raise damaged(f"the rows of {space} are not in order")
             yield rows
         if count != tree.entries:

@@ -223,6 +223,6 @@ class SourceMutant(Edit):
         with self.apply():
             try:
                 self.test(*arguments)
-            except (AssertionError, ValueError):  # the latter: a test unpacks another number of problems
+            except AssertionError, ValueError:  # the latter: a test unpacks another number of problems
                 return
         raise AssertionError(f"the test does not notice this: {self}")

@@ -29,7 +29,7 @@ def usage(pid: int, proc: Path = PROC) -> Usage:
     """Read the present values. Raises ProcessLookupError if the process has ended."""
     try:
         stat, status = (proc / str(pid) / "stat").read_text(), (proc / str(pid) / "status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         raise ProcessLookupError(f"process {pid} is gone") from None
     memory = dict.fromkeys(_FIELDS.values(), 0)
     for line in status.splitlines():

@@ -51,7 +51,7 @@ class _DiskLoss(ABC):
         try:
             what = await while_down(site, node_id, lambda: blocking(self.lose, disks, node_id, params))
             await self.go_on(site, node_id)
-        except (FaultError, ClusterError, asyncio.CancelledError):
+        except FaultError, ClusterError, asyncio.CancelledError:
             await lost.heal()
             raise
         lost.effect = Effect(f"the disk of {named(nodes)} ({why}): {what}", tuple(nodes), majority)

@@ -165,7 +165,7 @@ class CutLinks:
         try:
             await cut_all(links, cutting, owner)
             cut._cut = await links.traffic(cutting.streams)
-        except (ClusterError, asyncio.CancelledError):
+        except ClusterError, asyncio.CancelledError:
             with contextlib.suppress(ClusterError):
                 await links.restore(cutting.streams, owner)
             raise
@@ -228,7 +228,7 @@ class StrainedLinks:
         strained._before = await links.traffic(strain.links)
         try:
             await links.degrade(strain.links, strain.toxics, owner)
-        except (ClusterError, asyncio.CancelledError):
+        except ClusterError, asyncio.CancelledError:
             with contextlib.suppress(ClusterError):
                 await links.restore(strain.links, owner)
             raise

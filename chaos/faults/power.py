@@ -54,7 +54,7 @@ class _PowerLoss(ABC):
         try:
             await blocking(disks.power_loss, nodes)
             await do_all(site.cluster, Action.KILL, were_running)
-        except (FaultError, ClusterError, asyncio.CancelledError):
+        except FaultError, ClusterError, asyncio.CancelledError:
             await powered_off.heal()
             raise
         return powered_off

@@ -118,7 +118,7 @@ class EndFault(ProcessFault):
         were_running = await running(site.cluster, effect.nodes)
         try:
             await self._end(site.cluster, were_running)
-        except (ClusterError, asyncio.CancelledError):
+        except ClusterError, asyncio.CancelledError:
             await resume(site.cluster, were_running)
             await start_missing(site.cluster, were_running)
             raise
@@ -145,7 +145,7 @@ class PauseFault(ProcessFault):
         served = await answering(site, effect.nodes)
         try:
             await do_all(site.cluster, Action.PAUSE, effect.nodes)
-        except (ClusterError, asyncio.CancelledError):
+        except ClusterError, asyncio.CancelledError:
             await resume(site.cluster, effect.nodes)
             raise
         return _Frozen(site, effect, served)

@@ -77,7 +77,7 @@ class SilentMachine(ProcessFault):
             if self.stops_first:
                 await do_all(site.cluster, Action.STOP, effect.nodes)
             await do_all(site.cluster, Action.POWER_OFF, effect.nodes)
-        except (ClusterError, asyncio.CancelledError):
+        except ClusterError, asyncio.CancelledError:
             await _WithoutPower(site.cluster, effect, moves=False).heal()
             raise
         return _WithoutPower(site.cluster, effect, moves=self.moves)

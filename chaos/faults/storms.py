@@ -65,7 +65,7 @@ class RebalanceStormMembers:
     async def _member(self, number: int, stays_s: float) -> None:
         try:
             await self._join_and_leave(number, stays_s)
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # InvalidStateError: the stream ended before a write
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:  # InvalidStateError: the stream ended before a write
             await self._find_coordinator()
 
     async def _join_and_leave(self, number: int, stays_s: float) -> None:

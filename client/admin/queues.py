@@ -571,4 +571,4 @@ async def change_jobs(
         jobs = [(one.topic, one.partition, one.offset) for one in held]
     request.jobs.extend(_offset_messages(wanted := list(dict.fromkeys(QueueOffset(*one) for one in jobs))))
     answer = await operate(caller, "ChangeJobs", request)
-    return list(map(JobOutcome, wanted, answer.states, answer.changed))
+    return list(map(JobOutcome, wanted, answer.states, answer.changed, strict=False))

@@ -81,7 +81,7 @@ def letter_of(record: Record[bytes, bytes]) -> Letter | None:
             told[PREFIX + name] for name in ("group", "topic", "partition", "offset", "attempts", "message")
         )
         return Letter(record, queue, QueueOffset(topic, int(partition), int(offset)), int(deliveries), reason)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 
@@ -215,7 +215,7 @@ class LetterReader(RebalanceListener):
     def _not_dead(self, queue: str, jobs: list[QueueOffset]) -> list[QueueOffset]:
         try:
             outcomes = self._cluster.admin.change_jobs(queue, "retry", jobs, validate_only=True)
-        except (UnavailableError, OutcomeUnknownError):
+        except UnavailableError, OutcomeUnknownError:
             raise
         except PenstockError:  # the queue or its topic is deleted, or it has too many letters to search
             return []

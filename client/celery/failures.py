@@ -121,7 +121,7 @@ def _task_in(app: Any, letter: Letter, *, decodes: bool) -> DeadTask | None:
         fields = body | headers | {name: properties.get(name) for name in ("reply_to", "correlation_id")}
         request = Context(fields, delivery_info=dict(properties["delivery_info"]), called_directly=False)
         task = app.tasks.get(fields["task"])
-    except (AttributeError, KeyError, RecursionError, TypeError, ValueError):
+    except AttributeError, KeyError, RecursionError, TypeError, ValueError:
         return None
     if not (isinstance(request.id, str) and 0 < len(request.id) <= MAX_ID and request.id.isprintable()):
         return None
@@ -147,7 +147,7 @@ def _body_of(app: Any, payload: Mapping[str, Any]) -> dict[str, Any]:
             accept=prepare_accept_content(app.conf.accept_content),
         ).decode()
         return _fields_of(body)
-    except (Exception, SystemExit):  # noqa: BLE001 - pickle runs any code
+    except Exception, SystemExit:  # noqa: BLE001 - pickle runs any code
         return {}
 
 
@@ -177,7 +177,7 @@ def _error_of(dead: DeadTask, letter: Letter) -> Exception | None:
 def _unless_final(dead: DeadTask, error: Exception) -> Exception | None:
     try:
         stored = dead.backend.get_task_meta(dead.request.id, cache=False)
-    except (SerializationError, SecurityError):  # there is a result, which this worker may not read
+    except SerializationError, SecurityError:  # there is a result, which this worker may not read
         return None
     if stored["status"] not in states.READY_STATES:
         return error
@@ -194,7 +194,7 @@ def _is_readable(backend: Any) -> bool:
 def _is_final(backend: Any, task_id: str) -> bool:
     try:
         return _is_readable(backend) and backend.get_task_meta(task_id, cache=False)["status"] in states.READY_STATES
-    except (SerializationError, SecurityError):  # there is a result, which this worker may not read
+    except SerializationError, SecurityError:  # there is a result, which this worker may not read
         return True
 
 

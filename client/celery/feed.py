@@ -77,7 +77,7 @@ class Taken(NamedTuple):
     def _commit(self) -> None:
         try:
             self.readers.run(self.reader.commit())
-        except (LeaseLostError, ClientClosedError):  # the client has logged it, or has sent all as it closed
+        except LeaseLostError, ClientClosedError:  # the client has logged it, or has sent all as it closed
             return
         except PenstockError as error:
             LOG.warning("the ack of a task is not confirmed, so the task may start again: %s", error)

@@ -48,7 +48,7 @@ def _with_time(record: Record[bytes, bytes]) -> bytes | None:
         payload = json.loads(record.value or b"")
         payload["properties"][SENT_MS] = record.timestamp_ms
         return json.dumps(payload).encode()
-    except (ValueError, LookupError, TypeError, RecursionError):  # its consumer says that it is no message
+    except ValueError, LookupError, TypeError, RecursionError:  # its consumer says that it is no message
         return record.value
 
 

@@ -66,5 +66,5 @@ def delay_of(payload: Payload) -> tuple[str, bytes] | None:
     """
     try:
         return not_before(datetime.fromisoformat(payload["headers"]["eta"])) if is_task(payload) else None
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None

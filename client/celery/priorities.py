@@ -86,7 +86,7 @@ def read_max_priority(given: Any) -> MaxPriority:
     """Return the scale of the argument `x-max-priority`, of at most 255. Raises ValueError."""
     try:
         highest = int(given)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         highest = -1
     if highest < 0:
         raise ValueError(f"x-max-priority is {given!r:.100}, not an integer from 0 to {MAX_OF_RABBITMQ}")
@@ -96,5 +96,5 @@ def read_max_priority(given: Any) -> MaxPriority:
 def _clamped(priority: Any, highest: int) -> int:
     try:
         return max(0, min(int(priority), highest))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0

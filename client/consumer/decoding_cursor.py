@@ -58,7 +58,7 @@ class DeserializingCursor(PartitionCursor):
                 if self._next == len(self._raw):
                     opened.append(self._open_next())
                 self._decode_piece()
-            except (LogDamagedError, UndecodableRecordError):
+            except LogDamagedError, UndecodableRecordError:
                 if records or opened:
                     break  # the next call raises it
                 raise

@@ -536,7 +536,7 @@ class ConsumerFetcher:
             return False
         try:
             end_offset = int(error.metadata["end_offset"])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise error from None
         if self._config.on_divergence == "error":
             raise error

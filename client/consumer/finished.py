@@ -127,7 +127,7 @@ def finished_in(metadata: str, scope: NoteScope) -> Finished:
         for gap, length, leader_epoch in zip(numbers, numbers, numbers, strict=True):
             first, last = last + gap, last + gap + length
             ranges.append(FinishedRange(first, last, leader_epoch))
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         return ()
     return tuple(ranges)
 

@@ -50,6 +50,6 @@ async def _oldest_ms(admin: Admin, topic: str, now_ms: int) -> int:
     try:
         async with asyncio.timeout(LOOKUP_S):
             firsts = await admin.list_offsets(topic, Timestamp(0), isolation="read_uncommitted")
-    except (PenstockError, TimeoutError):
+    except PenstockError, TimeoutError:
         return 0
     return min((one.timestamp_ms for one in firsts if one.timestamp_ms is not None), default=now_ms)

@@ -60,7 +60,7 @@ class DetachedProcess:
         try:
             fields = json.loads(path.read_text())
             return cls(int(fields["pid"]), str(fields["started"]))
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return None
 
     def save(self, path: Path) -> None:

@@ -46,7 +46,7 @@ async def ask(client: httpx.AsyncClient, request: httpx.Request, max_bytes: int)
         await response.aclose()
     try:
         return HttpAnswer(response.status_code, json.loads(body))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return HttpAnswer(response.status_code, None)
 
 

@@ -28,9 +28,9 @@ async def _answer(address: str, request: bytes) -> bytes | None:
             try:
                 writer.write(request)
                 return await reader.readexactly(8)
-            except (asyncio.IncompleteReadError, ConnectionResetError):
+            except asyncio.IncompleteReadError, ConnectionResetError:
                 return b""
             finally:
                 writer.close()
-    except (OSError, ValueError):  # OSError includes TimeoutError; ValueError is for an invalid host name
+    except OSError, ValueError:  # OSError includes TimeoutError; ValueError is for an invalid host name
         return None

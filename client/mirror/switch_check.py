@@ -94,7 +94,7 @@ class SwitchCheck:
             return await self._compare(scope)
         except AccessDeniedError as error:
             return not_known(f"the mirror's users need DESCRIBE on the cluster at both sites: {error.message}")
-        except (SourceUnavailableError, PenstockError):
+        except SourceUnavailableError, PenstockError:
             return None
         except MirrorError as error:
             return not_known(str(error))

@@ -133,7 +133,7 @@ class MetadataCatalog:
         """
         try:
             hint = LeaderAndEpoch(int(metadata["leader"]), int(metadata["leader_epoch"]))
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return False
         topic = self.topic_of(topic_id)
         if topic is None or partition >= len(topic.partitions):

@@ -336,7 +336,7 @@ async def publish(session: ClientSession, request: pb.PublishRequest, timeout_ms
             return await session.caller.call(
                 lambda c: c.producer.Publish, request, pb.PublishResponse, CallRetryPolicy(left_ms, write=True)
             )
-        except (UnknownTopicError, UnknownPartitionError):
+        except UnknownTopicError, UnknownPartitionError:
             left_ms = deadline - session.clock.monotonic_ms()
             if left_ms <= 0 or not await _exists(session, request, left_ms):
                 raise

@@ -126,7 +126,7 @@ def _problems(topic: object, value: object, key: object, headers: object, partit
         yield f"headers is {_kind(headers)}, not a list of pairs: use list(headers)"
     try:
         pairs = [(name, content) for name, content in headers or ()]  # type: ignore[attr-defined]  # this is the check
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         yield "headers is not a list of pairs, such as [('name', b'value')]"
     else:
         for name, content in pairs:

@@ -61,7 +61,7 @@ def next_identity(error: PenstockError) -> ProducerIdAndEpoch | None:
     """Return the identity for the next transaction, if the coordinator's error names it."""
     try:
         return ProducerIdAndEpoch(int(error.metadata["producer_id"]), int(error.metadata["producer_epoch"]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

@@ -279,7 +279,7 @@ def lookup(known: Mapping[Any, Any], what: str) -> Convert:
     def convert(value: Any) -> Any:
         try:
             return known[value]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise MismatchError(f"{shown(value)} is no {what}") from None
 
     return convert
@@ -512,7 +512,7 @@ class _AvroTypeMapper:
             for schema in _beginning_with_each(part.schema):  # a default is of the first type of a union
                 with suppress(TypeError, ValueError, ArithmeticError, AttributeError, LookupError):
                     return {"name": name, "type": schema, "default": default_of(schema, value, self._named)}
-        except (TypeError, AttributeError):  # the model has a default of another type
+        except TypeError, AttributeError:  # the model has a default of another type
             pass
         return {"name": name, "type": part.schema}
 

@@ -353,7 +353,7 @@ class _Subschema(NamedTuple):
             form = json.loads(document.text)
             for step in unquote(pointer).split("/")[1:]:
                 form = form[int(step) if isinstance(form, list) else step.replace("~1", "/").replace("~0", "~")]
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             return self._replace(form=True)
         return _Subschema(form if pointer[:1] in ("", "/") else True, document)
 

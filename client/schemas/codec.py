@@ -132,7 +132,7 @@ def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
     """Read a zigzag varint. Return it and the position after it. Raises NotFramedError."""
     try:
         number, end = read_varint(data, at)
-    except (IndexError, OverflowError):
+    except IndexError, OverflowError:
         raise NotFramedError("the path to its message type is incomplete") from None
     return (number >> 1) ^ -(number & 1), end
 

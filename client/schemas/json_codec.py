@@ -169,7 +169,7 @@ def _path_to_unwritable(value: Any) -> Iterator[str]:
 def _is_writable(value: Any) -> bool:
     try:
         _ENCODER.encode(value).encode()
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
     return True
 

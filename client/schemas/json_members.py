@@ -87,7 +87,7 @@ def fields_in(kind: Any) -> list[ModelField]:
         if is_model(model):
             return fields_of(model)
         return [ModelField(name, name, one, NO_DEFAULT) for name, one in typing.get_type_hints(model).items()]
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return []
 
 

@@ -85,7 +85,7 @@ class _Planner:
                 value = _converted(record, value)
                 return {key: entry(one) for key, one in value.items()} if entry and type(value) is dict else value
             if type(value) is list and any(places) and len(value) == len(places):
-                return list(map(_converted, places, value))
+                return list(map(_converted, places, value, strict=False))
             return list(map(item, value)) if item and type(value) is list else value
 
         return convert

@@ -237,7 +237,7 @@ class _ProtobufConverter:
     def _in_any(self, pool: Any, values: dict[str, Any], field: str) -> dict[str, Any]:
         try:
             kind = _message_kind(pool.FindMessageTypeByName(str(values.get("@type")).rpartition("/")[2]))
-        except (KeyError, ValueError):  # the parser reports it
+        except KeyError, ValueError:  # the parser reports it
             return values
         if kind is not None and not isinstance(kind, str) and kind.full_name != "google.protobuf.Any":
             return self.convert(kind, values, field)

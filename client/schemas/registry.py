@@ -36,7 +36,7 @@ class SchemaRegistryClient:
         request, policy = pb.GetSchemaRequest(subject=subject), CallRetryPolicy(self.timeout_ms)
         try:
             await self.session.caller.call(lambda c: c.schemas.GetSchema, request, pb.GetSchemaResponse, policy)
-        except (UnknownSchemaError, AccessDeniedError):
+        except UnknownSchemaError, AccessDeniedError:
             return False
         try:
             await self.id_of(subject, schema, register=False)

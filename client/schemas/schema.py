@@ -5,10 +5,9 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from types import UnionType
-from typing import Any, Generic, Protocol, TypeAlias, overload
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar, overload
 
 from google.protobuf.message import Message
-from typing_extensions import TypeVar
 
 from penstock.client.checks import invalid, one_of
 from penstock.client.errors import InvalidSchemaError

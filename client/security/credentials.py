@@ -201,7 +201,7 @@ def _read_key(path: str, password: str) -> bytes:
         raise invalid(f"{path} has a password, which needs a library; run: pip install cryptography") from None
     try:
         key = forms.load_pem_private_key(pem, password.encode(errors="surrogateescape"))
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise invalid(f"the password of {path} is wrong, or the key is damaged or has an unknown cipher") from None
     return key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.NoEncryption())
 

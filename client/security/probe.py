@@ -24,5 +24,5 @@ async def uses_tls(address: str) -> bool:
             with contextlib.closing(writer):
                 writer.write(hello.read())
                 return await reader.read(1) == _HANDSHAKE
-    except (OSError, ValueError):  # OSError includes TimeoutError; ValueError is for an invalid host name
+    except OSError, ValueError:  # OSError includes TimeoutError; ValueError is for an invalid host name
         return False

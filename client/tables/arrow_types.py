@@ -165,7 +165,7 @@ def converted(array: pa.Array, to: pa.DataType) -> pa.Array:
         return pa.array([None if value is None else json_text(value) for value in values], to)
     if types.is_floating(array.type):
         shortest = array.cast(TEXT).cast(pa.float64())  # the text keeps a 32-bit 0.1 short
-        return pa.array(map(_float_text, array.to_pylist(), shortest.to_pylist()), to)
+        return pa.array(map(_float_text, array.to_pylist(), shortest.to_pylist(), strict=False), to)
     return array.cast(TEXT).cast(to)
 
 

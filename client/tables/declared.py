@@ -83,7 +83,7 @@ def parsed(texts: pa.Array, kind: pa.DataType) -> tuple[pa.Array, dict[int, str]
 def _or_none(parse: Callable[[str], Any], text: str | bytes) -> Any:
     try:
         return parse(text if isinstance(text, str) else text.decode())
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return None
 
 

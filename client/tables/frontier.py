@@ -35,7 +35,7 @@ class Frontier(NamedTuple):
         texts = point.metadata.partition(_SEPARATOR)[2].split()
         try:
             return cls(point.offset, tuple(TimeMark(*map(int, text.split("@"))) for text in texts))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise invalid(f"the metadata of a saved offset is damaged: {point.metadata!r}") from None
 
     @property

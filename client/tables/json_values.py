@@ -110,7 +110,7 @@ class JsonDecoder:
                 array, whole = _parsed_by_arrow(values, whole)
                 array = pa.StructArray.from_arrays([array], [WHOLE_VALUE])
             array = converted(array, _row_type(objects, whole))
-        except (pa.ArrowException, ValueError):
+        except pa.ArrowException, ValueError:
             parsed = list(map(self._with_all_digits if self._texts else json.loads, values))
             objects, whole = self._learned(parsed)
             _check_cost(values, _row_type(objects, whole), max_bytes)
@@ -182,7 +182,7 @@ class JsonDecoder:
             if type(value) is dict and self._has_fields:
                 try:
                     rows.append(fit_object(value))
-                except (ValueError, KeyError):
+                except ValueError, KeyError:
                     too_wide.append(len(rows))
                     rows.append(None)
             else:

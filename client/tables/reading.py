@@ -90,7 +90,7 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
         return concat_pieces(pieces)
 
 
-def read_pieces(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> Generator[TablePiece, None, None]:
+def read_pieces(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> Generator[TablePiece]:
     """Yield the rows of `read_table` in pieces. There is at least one, and the last one may be empty.
 
     A piece has all columns of the pieces before it, with the same types or wider ones. The pieces have one schema if
@@ -141,9 +141,7 @@ def check_libraries() -> None:
             raise MissingLibraryError(text, name=name)
 
 
-def _pieces(
-    bootstrap: Bootstrap, topic: str, config: TableConfig, *, may_leave_rest: bool
-) -> Generator[TablePiece, None, None]:
+def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig, *, may_leave_rest: bool) -> Generator[TablePiece]:
     from penstock.client.tables.key_versions import KeyMatcher  # noqa: PLC0415 - it imports the codecs
     from penstock.client.tables.merging import SourcedTable, TableSource  # noqa: PLC0415 - it imports pyarrow
     from penstock.client.tables.rows import TableBuilder  # noqa: PLC0415 - it imports pyarrow

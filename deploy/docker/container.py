@@ -153,7 +153,7 @@ def is_healthy(folder: Path, path: str) -> bool:
     try:
         connection.request("GET", path)
         return connection.getresponse().status == HTTPStatus.OK
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
     finally:
         connection.close()

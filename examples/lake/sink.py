@@ -131,7 +131,7 @@ class DeltaSink:
         if count is None:  # an earlier version of the sink stored only the offset
             return [range(self._first_row(topic_id, partition, end), end)]
         bounds = [self._stored(topic_id, partition, f"bound.{index}") or 0 for index in range(count)]
-        return list(map(range, bounds[::2], [*bounds[1::2], end]))
+        return list(map(range, bounds[::2], [*bounds[1::2], end], strict=False))
 
     def _first_row(self, topic_id: bytes, partition: int, default: int) -> int:
         firsts = self._select("min(_offset)", f"_topic_id = '{topic_id.hex()}' and _partition = {partition:d}")

@@ -172,7 +172,7 @@ def main(arguments: Sequence[str]) -> int:
         cluster.wait_serving()
         rng = random.Random(options.seed)  # noqa: S311 - no secrets
         good = asyncio.run(interruptible(story(cluster, options.kills, rng)))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         say("interrupted")
         return 130
     except (DevClusterError, PenstockError, TimeoutError, RuntimeError) as error:

@@ -118,7 +118,7 @@ class _ClientStream:
                 self.abort("another node or program has the address of that node", is_refused=True)
             else:
                 self.abort(f"{_BROKEN}: {from_call(error).message}")
-        except (grpc.aio.UsageError, asyncio.InvalidStateError):
+        except grpc.aio.UsageError, asyncio.InvalidStateError:
             pass  # the channel or the call had ended
         finally:
             self.abort(_BROKEN)
@@ -154,7 +154,7 @@ class _ClientStream:
                 await self._changed.wait()
                 while self._unsent or self._cancelled:
                     await call.write(self._next_message())
-        except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError:
             pass  # the stream has ended, and its reader learns why
         except Exception:  # noqa: BLE001  the boundary: without a writer, all later calls would wait in vain
             _log.exception("unexpected error in writing calls to another node")

@@ -104,7 +104,7 @@ async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
     try:
         async with asyncio.timeout(max(0.0, min(timeout_s, CONNECT_MS / 1000))):
             await channel.channel_ready()
-    except (TimeoutError, grpc.aio.UsageError):  # UsageError: the channel was closed for a new address
+    except TimeoutError, grpc.aio.UsageError:  # UsageError: the channel was closed for a new address
         return False
     return True
 

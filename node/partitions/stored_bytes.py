@@ -212,5 +212,5 @@ def _has_only_tombstones(header: BatchHeader, payload: bytes) -> bool:
         if decode_some(data, 0, 1)[0].values[0] is not None:  # the usual case, without reading all records
             return False
         return all(value is None for value in decode_records(data, header.record_count).values)
-    except (InvalidBatchError, DecodeError):
+    except InvalidBatchError, DecodeError:
         return False

@@ -111,7 +111,7 @@ async def compact_now(config: NodeConfig, platform: HostPlatform, probe_responde
     reporting = asyncio.get_running_loop().create_task(_report(config.store_dir / COPY / DATA_FILE))
     try:
         before, after = await in_thread(Work.STORE_FILES, compact_closed, config)
-    except (DamagedStoreError, CommitFailedError):
+    except DamagedStoreError, CommitFailedError:
         raise
     except StorageError as error:
         _log.error("compacting the store failed; the store is unchanged: %s", error)

@@ -32,7 +32,7 @@ async def ends_without_marker(
         return False
     try:
         await barrier(BARRIER_S)
-    except (RaftError, SubmitRefused, OutcomeUnknown):
+    except RaftError, SubmitRefused, OutcomeUnknown:
         raise PenstockError(Reason.NO_CONTROLLER, "the latest metadata cannot be read now; try again") from None
     leader = locator.leader_of(partition.topic_id, partition.partition)
     return _is_closed(locator, partition) and leader.producer_epoch(transaction.producer_id) is None

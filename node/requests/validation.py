@@ -446,7 +446,7 @@ def _are_all_keyed(header: BatchHeader, batch: record_pb2.RecordBatch) -> bool:
     try:
         data = decompress(batch.records, header.compression, header.records_size)
         columns = columns_pb2.RecordSetColumns.FromString(data).records
-    except (ValueError, KeyError, DecodeError):
+    except ValueError, KeyError, DecodeError:
         return False
     deltas = list(range(1, count))  # protobuf does not write a 0
     return len(columns.key) == count and list(columns.offset_delta) == deltas

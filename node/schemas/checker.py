@@ -108,7 +108,7 @@ class SchemaCheckerProcess:
             try:
                 async with asyncio.timeout(TASK_S):
                     return await (await self._connected()).ask(task)
-            except (asyncio.IncompleteReadError, TimeoutError, ConnectionError):
+            except asyncio.IncompleteReadError, TimeoutError, ConnectionError:
                 _log.warning("a schema of %d characters has ended the process that reads schemas", len(task.text))
                 await self._end()
                 limits = f"{TASK_CPU_S:.0f} s or {MEMORY_BYTES >> 20} MiB"

@@ -85,8 +85,6 @@ def _measure(chosen: Mapping[str, list[str]], done: Path, jobs: int, files: Sequ
     if not seconds:
         return
     print(f"{len(seconds)} test files, at least {processes.expected_time([*seconds.values()], jobs)}", flush=True)
-    if sys.version_info < (3, 14):
-        print("On Python 3.14, measuring costs far less: make coverage PYTHON=python3.14 VENV=.venv-3.14", flush=True)
     probe.install(sysconfig.get_path("purelib"))
     on_import = _run_on_import(files)
     intact = ["--without-bugs=all"]  # broken code takes branches that nothing else can

@@ -54,7 +54,7 @@ class _Journal:
         try:
             while self._unwritten:
                 write(descriptor, self._unwritten.pop())
-        except (OSError, IndexError):  # the latter: another thread has taken the last one
+        except OSError, IndexError:  # the latter: another thread has taken the last one
             return
         finally:
             close(descriptor)

@@ -112,7 +112,7 @@ class Port:
                 beside()
             flooding.result()
 
-    def _come(self, attack: Attack) -> Generator[Wait, None, None]:
+    def _come(self, attack: Attack) -> Generator[Wait]:
         for number in range(ROUNDS):
             with contextlib.suppress(OSError), socket.socket() as plain:
                 plain.settimeout(0)
@@ -147,7 +147,7 @@ def done(
             yield Wait(connection, select.POLLOUT, is_beginning)
 
 
-def drive(connections: Sequence[Generator[Wait, None, None]], at_once: int) -> None:
+def drive(connections: Sequence[Generator[Wait]], at_once: int) -> None:
     """Run the connections of a flood. With asyncio, they would take more time than the node."""
     waits, later = {one: next(one) for one in connections[:at_once]}, iter(connections[at_once:])
     began_s = beginning_s = time.monotonic()

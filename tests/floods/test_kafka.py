@@ -99,7 +99,7 @@ class Flood:
                 writer.write(self._login)
                 for _ in range(2 if self._login else 0):
                     await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
-            except (OSError, EOFError, RuntimeError):  # the node may end a connection at any time
+            except OSError, EOFError, RuntimeError:  # the node may end a connection at any time
                 return None
             return writer
 

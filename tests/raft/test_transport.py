@@ -539,7 +539,7 @@ def test_garbage_is_a_message_or_an_error_of_its_own(data: bytes) -> None:
     try:
         record.ParseFromString(data)
         messages.decode(record)
-    except (messages.MalformedMessageError, ValueError):
+    except messages.MalformedMessageError, ValueError:
         pass
     except Exception as error:  # noqa: BLE001  protobuf's own, whatever its place
         assert type(error).__name__ == "DecodeError"  # noqa: PT017  the class moves between protobuf versions

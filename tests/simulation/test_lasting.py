@@ -94,7 +94,7 @@ def test_rule_117_changes_of_groups_get_the_time_that_slow_disks_need(monkeypatc
     async def noting(self, changes):
         try:
             results = await propose(self, changes)
-        except (PenstockError, TimeoutError):
+        except PenstockError, TimeoutError:
             outcomes.append("failed")
             raise
         outcomes.append("slow" if self._cluster.raft.patience_s else "quick")

@@ -137,7 +137,7 @@ class BackupJob:
         for _ in range(COMMITS - 1):
             try:
                 return await self._make(patterns, takes_over=takes_over)
-            except (BackupError, PenstockError):
+            except BackupError, PenstockError:
                 tiers = self.destination.tiers
                 if tiers is None or tiers.is_committed or not await tiers.is_overtaken():
                     raise

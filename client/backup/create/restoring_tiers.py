@@ -27,7 +27,7 @@ async def save_restoring(run: LogRun, leaders: BackupLeaders, saved: Set[LogId])
         partition = TopicPartition(topics[log.topic_id].name, log.partition)
         try:
             starts[log] = (await run.save_tier(partition, log.topic_id, None)).log_start
-        except (PenstockError, UnsavedLogError):
+        except PenstockError, UnsavedLogError:
             starts[log] = (await carried(location, log, NOTHING)).log_start
 
     topics = {

@@ -478,7 +478,7 @@ def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int
     try:
         batch = data_pb2.StoredBatch.FromString(content[prefix.end() : end])
         header = check_payload(batch.kafka_batch or batch.batch)
-    except (DecodeError, InvalidBatchError):
+    except DecodeError, InvalidBatchError:
         return None, end
     return (batch if header.record_count <= batch.last_offset + 1 - batch.base_offset else None), end
 

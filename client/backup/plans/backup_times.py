@@ -85,7 +85,9 @@ def last_before(backups: Sequence[BackupTimes], before_ms: int, now_ms: float = 
     """Choose the last backup that was made before a time. They must be in the order of their names."""
     counting, others = _accounts(backups)
     possible = [one for one in counting if max(one, default=0) <= now_ms + TOLERANCE_MS] or counting
-    likely = min(([*map(_after_records, backups, one)] for one in possible), key=lambda one: _last(one, before_ms))
+    likely = min(
+        ([*map(_after_records, backups, one, strict=False)] for one in possible), key=lambda one: _last(one, before_ms)
+    )
     at = _last(likely, before_ms)
     rivals = {_last(account, before_ms) for account in (*counting, *others)} - {at}
     doubt = ""

@@ -150,7 +150,7 @@ class TierLocation:
                 return  # each further call to that node would wait for its timeout too
             try:
                 await self._cluster.attach_tier(self.to_attach[log].partition, request)
-            except (LogChangedError, UnknownTopicError):  # the next backup sees how the log has changed
+            except LogChangedError, UnknownTopicError:  # the next backup sees how the log has changed
                 return
             except PenstockError as error:
                 failures[leader_of(log)] = error

@@ -57,7 +57,7 @@ def with_target(
 
     try:
         return asyncio.run(run())
-    except (asyncio.CancelledError, KeyboardInterrupt):
+    except asyncio.CancelledError, KeyboardInterrupt:
         if code_at_signal:
             say("penstock: interrupted; run the same command again to go on")
         return code_at_signal

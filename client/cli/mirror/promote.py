@@ -298,7 +298,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
         try:
             await job.run(names)
             was_locked = await _release(settings, target, choice)
-        except (MirrorError, PenstockError):
+        except MirrorError, PenstockError:
             _report_partial_promotion(job.result.promoted)
             raise
         job.result.notes += await _write_denials(target, job.result.promoted)

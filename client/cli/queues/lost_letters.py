@@ -19,7 +19,7 @@ async def retryable_letters(admin: Admin, queue: str, topics: Collection[str] | 
             return await _letters_of(admin, queue, topics)
     except UnknownQueueError:
         return ""
-    except (PenstockError, TimeoutError):
+    except PenstockError, TimeoutError:
         return UNCOUNTED
 
 

@@ -650,7 +650,7 @@ def _run(settings: Settings, job: ConsumeJob, output: _RecordPrinter, *, has_end
         if settings.format in _HEADER_LINES:
             output.write(_HEADER_LINES[settings.format])
         return EXIT_OK if asyncio.run(_read_checked(settings, job, output)) else EXIT_UNHEALTHY
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         if has_end:
             say("penstock: stopped before the end")
         return EXIT_INTERRUPTED if has_end else EXIT_OK

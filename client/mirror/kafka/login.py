@@ -138,7 +138,7 @@ async def _prove_password(connection: Connection, sasl: Password) -> None:
     try:
         scram.process_server_first_message(await _exchange(connection, scram.first_message(), _refusal(sasl)))
         scram.process_server_final_message(await _exchange(connection, scram.final_message(), _refusal(sasl)))
-    except (ValueError, KeyError, OverflowError):
+    except ValueError, KeyError, OverflowError:
         raise MirrorError(f"{connection.address}: it did not prove that it knows the user's password") from None
 
 

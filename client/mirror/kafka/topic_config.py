@@ -59,7 +59,7 @@ def converted_config(settings: Mapping[str, KafkaSetting], replication_factor: i
             continue
         try:
             _convert(converted, setting, given, replication_factor)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             converted.notes.append(f"{_shown(name, given)} is unknown here: the default holds.")
     for name, given in sorted(values.items()):
         is_recompressed = name == "compression.type" and given.value != "producer"

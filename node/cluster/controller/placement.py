@@ -151,9 +151,14 @@ class _ReplicaPlacer:
         leader = min(order, key=self._as_leader.__getitem__)
         if leader not in self._behind:
             self._behind[leader] = {node: self._cost_behind(leader, node) for node in self._all}
-        chosen, costs = [leader], list(map(add, self._as_follower.values(), self._behind[leader].values()))
+        chosen, costs = (
+            [leader],
+            list(map(add, self._as_follower.values(), self._behind[leader].values(), strict=False)),
+        )
         while len(chosen) < replication_factor:
-            costs = list(map(add, costs, self._costs_beside(chosen[-1])))  # penalize the last choice's machine and rack
+            costs = list(
+                map(add, costs, self._costs_beside(chosen[-1]), strict=False)
+            )  # penalize the last choice's machine and rack
             chosen.append(min(order, key=dict(zip(self._all, costs, strict=True)).__getitem__))
         self.topic.add_replicas(chosen)
         self.cluster.add_replicas(chosen)

@@ -184,7 +184,7 @@ class _TransactionPeerClientStream:
             await self._exchange(services.TransactionPeerServiceStub(channel).ExchangeTransactions())
         except PenstockError as failure:
             error = failure
-        except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError:
             pass  # the last two mean that the channel or the call had ended
         except asyncio.CancelledError:  # also raised when the node cancels the call
             task = asyncio.current_task()

@@ -51,7 +51,7 @@ def named_administrator(data_dir: Path) -> metadata.UserChange | None:
     """Return the administrator that the cluster has not been told about yet, or None."""
     try:
         return metadata.UserChange.FromString((data_dir / FILE).read_bytes())
-    except (FileNotFoundError, DecodeError):
+    except FileNotFoundError, DecodeError:
         return None
 
 

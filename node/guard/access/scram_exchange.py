@@ -78,7 +78,7 @@ class ScramExchange:
         signature = hmac.digest(credential.stored_key, signed, self._hash)
         try:
             proof = base64.b64decode(text, validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             return False
         if len(proof) != len(signature):
             return False

@@ -220,7 +220,7 @@ def _check_times(claims: Mapping[str, Any], now_s: float) -> None:
     for name in ("exp", "nbf", "iat"):
         try:
             moment_s = int(times[name])
-        except (KeyError, TypeError, ValueError, OverflowError):
+        except KeyError, TypeError, ValueError, OverflowError:
             text = f"{_claim(claims, name)}, and must have seconds since 1970 there"
             raise _invalid(text, f"its claim {name!r} is no time") from None
         if name == "exp" and moment_s + LEEWAY_S <= now_s:
@@ -240,7 +240,7 @@ def _claim(claims: Mapping[str, Any], name: str) -> str:
 def _time(seconds: float) -> str:
     try:
         return f"{dt.datetime.fromtimestamp(seconds, dt.UTC):%Y-%m-%d %H:%M:%S} UTC"
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return _shown(seconds)
 
 

@@ -160,7 +160,7 @@ class ConsoleConnection(HttpBodyConnection):
             answer = _refusal(503, Reason.OVERLOADED, str(error))
         except PenstockError as error:
             answer = _refusal(_STATUSES.get(error.reason.code, 400), error.reason, error.message)
-        except (OSError, TimeoutError, h11.LocalProtocolError):
+        except OSError, TimeoutError, h11.LocalProtocolError:
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
             _log.exception("unexpected error in the console")

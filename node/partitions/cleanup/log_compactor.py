@@ -76,7 +76,7 @@ class PlannedCompactionWrite(NamedTuple):
 class CompactionPlanner(Protocol):
     """The interface of what plans compactions, one at a time."""
 
-    def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
+    def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite]:
         """Yield the writes in order. Raises StaleCompactionError, DamagedStoreError, StorageError."""
         ...
 
@@ -93,7 +93,7 @@ class CompactionProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self._frames: _CompactorOutputPipe | None = None
 
-    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
+    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite]:
         """See CompactionPlanner."""
         is_answered = False
         try:

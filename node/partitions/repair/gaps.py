@@ -74,7 +74,7 @@ class GapFiller:
         intact_headers = [(each.batch.base_offset, each.batch.header) for each in batches]
         ends = [start, *(each.batch.last_offset + 1 for each in batches)]
         aborts = log.look(lambda snapshot: list(aborts_in(snapshot.rows, snapshot.data, start, end)))
-        for index, gap in enumerate(map(range, ends, [*(base for base, _ in intact_headers), end])):
+        for index, gap in enumerate(map(range, ends, [*(base for base, _ in intact_headers), end], strict=False)):
             _follow(opened, intact_headers[max(0, index - 1) : index])
             later = chain(intact_headers[index:], self._headers(end, log.state.log_end_offset))
             aborted_at = {(producer_id, first): at for producer_id, at, first in aborts if at in gap}

@@ -263,7 +263,7 @@ class ReplicaFetcher:
             if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
                 LOG.info("the replication stream from node %d is open, after %.1f s without one", self.leader, lasted_s)
             await self._exchange(call, first_response)
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the latter: a write after the end of the call
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:  # the latter: a write after the end of the call
             await self._note_break(call, status)
         except asyncio.CancelledError:  # also raised when the leader cancels the call
             task = asyncio.current_task()

@@ -164,7 +164,7 @@ class RegistryHttpConnection(HttpBodyConnection):
             await self._throttle.begin(identity.user, head)
             answer = await self._throttle.work(self._shared.entrance.answer(await self._request(head), identity))
             await self._send(head, 200, answer, told=self._throttle.headers())
-        except (OSError, TimeoutError, h11.LocalProtocolError):
+        except OSError, TimeoutError, h11.LocalProtocolError:
             raise
         except Exception as error:  # noqa: BLE001  the boundary: every error is answered, and logged if unexpected
             refusal = _refusal(error)

@@ -195,7 +195,7 @@ def _source_of(request: pb.CopyAccessRequest) -> SourceAccess:
         if not content.is_complete or len(content.access.users) > 2 * MAX_USERS:
             raise _not_from_a_source()
         table = replace(table_of(content.access), acls=frozenset(map(acl_of_message, request.acls)))
-    except (DecodeError, IndexError):
+    except DecodeError, IndexError:
         raise _not_from_a_source() from None
     return SourceAccess(request.users.origin, request.users.since_version, table, frozenset(content.administrators))
 

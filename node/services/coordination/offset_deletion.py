@@ -38,7 +38,7 @@ def _client_assigned_topics(group_id: str, coordinator: GroupCoordinator) -> set
         raise PenstockError(Reason.GROUP_NOT_EMPTY, text)
     try:
         return {topic for metadata in {member.metadata for member in core.members} for topic in _topics_in(metadata)}
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         raise PenstockError(Reason.GROUP_NOT_EMPTY, text) from None
 
 

@@ -83,7 +83,7 @@ def _wrap(behavior: Any, method: str) -> Any:
             abort_arguments = end_of(error)
         except NotImplementedError:
             abort_arguments = _not_offered(method)
-        except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
+        except grpc.aio.AbortError, grpc.aio.InternalError:  # InternalError: the caller has disconnected
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
             abort_arguments = end_of(fault(method))
@@ -102,7 +102,7 @@ def _wrap_generator(behavior: Any, method: str) -> Any:
             abort_arguments = end_of(error)
         except NotImplementedError:
             abort_arguments = _not_offered(method)
-        except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
+        except grpc.aio.AbortError, grpc.aio.InternalError:  # InternalError: the caller has disconnected
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
             abort_arguments = end_of(fault(method))

@@ -183,7 +183,7 @@ def encode_records(records: KafkaRecords) -> bytes:
         else:
             size = len(key)
             head += (numbers[size] if size < TABLE_SIZE else _zigzag(size)) + key
-        own = headers[number] if number in headers else NO_HEADERS  # noqa: SIM401  # faster, as most have none
+        own = headers[number] if number in headers else NO_HEADERS  # faster, as most have none
         if value is None:
             head += _ABSENT
             size = len(head) + len(own)

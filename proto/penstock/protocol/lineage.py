@@ -98,7 +98,9 @@ class TopicLineage:
 
     def ending_at(self, ends: Sequence[int]) -> "TopicLineage":
         """Return the lineage of this topic if its partitions have records of their own from `ends` on."""
-        ancestors = (one._replace(ends=tuple(map(one.shared, range(len(ends)), ends))) for one in self.ancestors)
+        ancestors = (
+            one._replace(ends=tuple(map(one.shared, range(len(ends)), ends, strict=False))) for one in self.ancestors
+        )
         return _within_limits(tuple(one.lacking({}) for one in ancestors))
 
     def lacking(self, gaps: Mapping[int, Sequence[LineageGap]]) -> "TopicLineage":

@@ -64,7 +64,7 @@ def _field(data: memoryview, at: int) -> tuple[int, int, int] | None:
     try:
         tag, at = read_varint(data, at)
         number, at = read_varint(data, at) if tag & 7 in {0, 2} else (0, at)
-    except (IndexError, OverflowError):
+    except IndexError, OverflowError:
         return None
     size = number if tag & 7 == 2 else _FIXED_BYTES.get(tag & 7, -1)
     return (tag, at, at + size) if tag < 1 << 32 and number < 1 << 64 and 0 <= size <= len(data) - at else None

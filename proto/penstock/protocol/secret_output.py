@@ -13,7 +13,7 @@ def make_output_private() -> None:
     try:
         descriptor = sys.stdout.fileno()
         mode = os.fstat(descriptor).st_mode
-    except (AttributeError, OSError):  # it is closed, or is no file of the system
+    except AttributeError, OSError:  # it is closed, or is no file of the system
         return
     if os.name != "posix" or not stat.S_ISREG(mode) or not mode & (stat.S_IRWXG | stat.S_IRWXO):
         return

@@ -85,6 +85,6 @@ def _varint_at(data: bytes, at: int) -> tuple[int, int, bool]:
     """Return a number, where it ends, and whether it is padded."""
     try:
         number, end = read_varint(data, at)
-    except (IndexError, OverflowError):
+    except IndexError, OverflowError:
         raise DecodeError(f"the number at byte {at} does not end") from None
     return number, end, end - at > 1 and not data[end - 1]

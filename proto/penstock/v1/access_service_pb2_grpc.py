@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import access_service_pb2 as penstock_dot_v1_dot_access__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AccessServiceStub(object):
+class AccessServiceStub:
     """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs.
     """
 
@@ -87,7 +87,7 @@ class AccessServiceStub(object):
                 _registered_method=True)
 
 
-class AccessServiceServicer(object):
+class AccessServiceServicer:
     """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs.
     """
 
@@ -219,7 +219,7 @@ def add_AccessServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AccessService(object):
+class AccessService:
     """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import backup_service_pb2 as penstock_dot_v1_dot_backup__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class BackupServiceStub(object):
+class BackupServiceStub:
     """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
     permission to change users, because a backup contains the hashes of passwords and tokens.
     """
@@ -88,7 +88,7 @@ class BackupServiceStub(object):
                 _registered_method=True)
 
 
-class BackupServiceServicer(object):
+class BackupServiceServicer:
     """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
     permission to change users, because a backup contains the hashes of passwords and tokens.
     """
@@ -233,7 +233,7 @@ def add_BackupServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class BackupService(object):
+class BackupService:
     """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
     permission to change users, because a backup contains the hashes of passwords and tokens.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import cluster_service_pb2 as penstock_dot_v1_dot_cluster__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ClusterServiceStub(object):
+class ClusterServiceStub:
     """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied.
     """
 
@@ -117,7 +117,7 @@ class ClusterServiceStub(object):
                 _registered_method=True)
 
 
-class ClusterServiceServicer(object):
+class ClusterServiceServicer:
     """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied.
     """
 
@@ -334,7 +334,7 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ClusterService(object):
+class ClusterService:
     """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied.
     """
 

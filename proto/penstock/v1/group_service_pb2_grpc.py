@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import group_service_pb2 as penstock_dot_v1_dot_group__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class GroupServiceStub(object):
+class GroupServiceStub:
     """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
     of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
     where it is); every other call is answered by any node, which asks the coordinator.
@@ -99,7 +99,7 @@ class GroupServiceStub(object):
                 _registered_method=True)
 
 
-class GroupServiceServicer(object):
+class GroupServiceServicer:
     """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
     of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
     where it is); every other call is answered by any node, which asks the coordinator.
@@ -259,7 +259,7 @@ def add_GroupServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class GroupService(object):
+class GroupService:
     """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
     of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
     where it is); every other call is answered by any node, which asks the coordinator.

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import mirror_service_pb2 as penstock_dot_v1_dot_mirror__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class MirrorServiceStub(object):
+class MirrorServiceStub:
     """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
@@ -70,7 +70,7 @@ class MirrorServiceStub(object):
                 _registered_method=True)
 
 
-class MirrorServiceServicer(object):
+class MirrorServiceServicer:
     """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
@@ -161,7 +161,7 @@ def add_MirrorServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class MirrorService(object):
+class MirrorService:
     """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import queue_service_pb2 as penstock_dot_v1_dot_queue__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class QueueServiceStub(object):
+class QueueServiceStub:
     """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
     answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
@@ -123,7 +123,7 @@ class QueueServiceStub(object):
                 _registered_method=True)
 
 
-class QueueServiceServicer(object):
+class QueueServiceServicer:
     """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
     answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
@@ -344,7 +344,7 @@ def add_QueueServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class QueueService(object):
+class QueueService:
     """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
     answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """

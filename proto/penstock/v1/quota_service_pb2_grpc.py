@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import quota_service_pb2 as penstock_dot_v1_dot_quota__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class QuotaServiceStub(object):
+class QuotaServiceStub:
     """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
     enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
@@ -58,7 +58,7 @@ class QuotaServiceStub(object):
                 _registered_method=True)
 
 
-class QuotaServiceServicer(object):
+class QuotaServiceServicer:
     """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
     enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """
@@ -122,7 +122,7 @@ def add_QuotaServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class QuotaService(object):
+class QuotaService:
     """Manages quotas: see docs/security.md. Those of users, clients and addresses limit rates, as in Kafka, and each node
     enforces them separately. Those of prefixes limit what the whole cluster keeps under such names. Any node answers.
     """

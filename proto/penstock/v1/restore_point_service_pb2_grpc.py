@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import restore_point_service_pb2 as penstock_dot_v1_dot_restore__point__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RestorePointServiceStub(object):
+class RestorePointServiceStub:
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
     answers for the partitions that it leads, and forwards nothing.
     """
@@ -63,7 +63,7 @@ class RestorePointServiceStub(object):
                 _registered_method=True)
 
 
-class RestorePointServiceServicer(object):
+class RestorePointServiceServicer:
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
     answers for the partitions that it leads, and forwards nothing.
     """
@@ -141,7 +141,7 @@ def add_RestorePointServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class RestorePointService(object):
+class RestorePointService:
     """The calls with which a backup finds one moment of the whole cluster: see docs/protocol/administration.md. Each node
     answers for the partitions that it leads, and forwards nothing.
     """

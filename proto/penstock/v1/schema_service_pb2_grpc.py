@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import schema_service_pb2 as penstock_dot_v1_dot_schema__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class SchemaServiceStub(object):
+class SchemaServiceStub:
     """The schema registry: subjects with numbered versions of a schema, and rules for what the next version may change. Any
     node answers. The same registry is served by HTTP for Confluent's serializers.
     """
@@ -88,7 +88,7 @@ class SchemaServiceStub(object):
                 _registered_method=True)
 
 
-class SchemaServiceServicer(object):
+class SchemaServiceServicer:
     """The schema registry: subjects with numbered versions of a schema, and rules for what the next version may change. Any
     node answers. The same registry is served by HTTP for Confluent's serializers.
     """
@@ -223,7 +223,7 @@ def add_SchemaServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SchemaService(object):
+class SchemaService:
     """The schema registry: subjects with numbered versions of a schema, and rules for what the next version may change. Any
     node answers. The same registry is served by HTTP for Confluent's serializers.
     """

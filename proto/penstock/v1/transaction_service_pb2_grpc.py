@@ -5,7 +5,7 @@ import warnings
 
 from penstock.v1 import transaction_service_pb2 as penstock_dot_v1_dot_transaction__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class TransactionServiceStub(object):
+class TransactionServiceStub:
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
     docs/protocol/transactions.md.
@@ -69,7 +69,7 @@ class TransactionServiceStub(object):
                 _registered_method=True)
 
 
-class TransactionServiceServicer(object):
+class TransactionServiceServicer:
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
     docs/protocol/transactions.md.
@@ -157,7 +157,7 @@ def add_TransactionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class TransactionService(object):
+class TransactionService:
     """Transactions: writes to several partitions, and offsets of consumer groups, that become visible together or not at all.
     Each transactional id has a coordinator. Any node answers these calls; it asks the coordinator. What a client must do:
     docs/protocol/transactions.md.

@@ -74,7 +74,7 @@ def holds(cell, value):
     if isinstance(value, dict):
         return cell is not None and all(holds(dict(cell)[name], one) for name, one in value.items())
     if isinstance(value, list):
-        return len(cell) == len(value) and all(map(holds, cell, value))
+        return len(cell) == len(value) and all(map(holds, cell, value, strict=False))
     return cell == value
 
 

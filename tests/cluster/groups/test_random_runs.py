@@ -167,7 +167,7 @@ class Program:
             async with self.consumer:
                 try:
                     await self.consumer.process(handler, **options)
-                except (HandlerError, SystemExit, KeyboardInterrupt):
+                except HandlerError, SystemExit, KeyboardInterrupt:
                     self.has_failed = True
                     raise
                 finally:

@@ -118,7 +118,9 @@ async def test_several_relays_store_each_row_once_and_in_order(node: str, tmp_pa
         shop.executescript(f"PRAGMA synchronous = OFF; {recipe(OUTBOX, 'ORDERS')}; {recipe(OUTBOX, 'OUTBOX')}")
         producers = [await stack.enter_async_context(Producer(node, on_batch=batches.append)) for _ in databases]
         stack.push_async_callback(end_tasks, tasks)
-        tasks += map(asyncio.create_task, map(relay, databases, producers))  # both begin with the same rows
+        tasks += map(
+            asyncio.create_task, map(relay, databases, producers, strict=False)
+        )  # both begin with the same rows
         for _ in range(3):
             for _ in range(20):
                 place_order(shop, "customer-17", "an apple")

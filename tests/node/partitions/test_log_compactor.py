@@ -99,7 +99,7 @@ class Bench:
     async def close(self) -> None:
         self.closed.set()
 
-    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
+    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite]:
         self.runs += 1
         run = CompactionRun(log, task)
         self.when_planned()

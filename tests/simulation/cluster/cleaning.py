@@ -120,7 +120,7 @@ class Planner:
     async def close(self) -> None:
         pass
 
-    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite, None]:
+    async def plan(self, log: Log, task: CompactionParameters) -> AsyncGenerator[PlannedCompactionWrite]:
         taken, stable = [log.stored_rows(0, EVERYTHING, EVERYTHING)], log.stable_offset()
         for _ in range(self._rng.choice((0, 1, 3))):
             await asyncio.sleep(self._slowness * 0.1 * self._rng.random())

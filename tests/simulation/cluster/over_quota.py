@@ -62,7 +62,7 @@ class Teams(ClientProcess):
         while True:
             try:
                 return await call(*arguments)
-            except (TopicExistsError, UnknownTopicError):
+            except TopicExistsError, UnknownTopicError:
                 return None
             except PenstockError:
                 await asyncio.sleep(EVERY_S)

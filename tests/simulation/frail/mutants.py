@@ -38,7 +38,7 @@ async def _reads_once(self: FollowerStream, slot: FollowerSession, start: int) -
             slot.cold = await self._dependencies.read_for_follower(self.node_id, slot.replica.log, start, 1 << 20)
             if slot.cold and slot.cold[0].base_offset < start:
                 slot.cold[0] = source.begin_at(slot.cold[0], start)
-    except (StorageError, ValueError):
+    except StorageError, ValueError:
         return
     finally:
         slot.reading = False

@@ -270,7 +270,7 @@ class SimLoop(_Base):
                     handle._callback(*handle._args)
                 else:
                     handle._context.run(handle._callback, *handle._args)
-            except (SystemExit, KeyboardInterrupt):
+            except SystemExit, KeyboardInterrupt:
                 raise
             except BaseException as error:  # noqa: BLE001  as asyncio.Handle
                 self.call_exception_handler(

@@ -29,7 +29,7 @@ ExecuteBatchError: type[Exception] = cygrpc.ExecuteBatchError
 
 
 @types.coroutine
-def pass_turn() -> Generator[None, None, None]:
+def pass_turn() -> Generator[None]:
     """Let the loop run what is ready: no operation of gRPC's completes at once."""
     yield
 

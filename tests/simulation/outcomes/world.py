@@ -104,7 +104,7 @@ class WritingClient(ClientProcess):
         await asyncio.sleep(SETTLE_S)
         self.step = "looking for effects"
         caller.connect()
-        await asyncio.gather(*map(self._judge, writes, errors))
+        await asyncio.gather(*map(self._judge, writes, errors, strict=False))
 
     async def _until(self, condition):
         await until(condition, timeout_s=None, every_s=0.05)

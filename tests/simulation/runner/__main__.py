@@ -109,7 +109,7 @@ def _run(task: Coroutine[object, object, int]) -> int:
 
     try:
         return asyncio.run(stoppable())
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         return INTERRUPTED
 
 

@@ -54,7 +54,7 @@ def commit() -> str:
     command = ["git", "describe", "--always", "--dirty"]
     try:
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=60)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return "unknown"
     return done.stdout.strip()
 
@@ -67,7 +67,7 @@ def seeds_of_commit() -> range:
     command = ["git", "rev-parse", "HEAD"]
     try:
         name = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=60).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         name = version_of(NAMED["cluster"])
     return seeds_named(name)
 

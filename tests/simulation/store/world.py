@@ -461,7 +461,7 @@ class World:
             copying.compact(volume.path, self._options())
         except DamagedStoreError:
             raise
-        except (Ended, StorageError, OSError):
+        except Ended, StorageError, OSError:
             if not volume.failed and not volume.ended:
                 raise
         volume.facts["copies that ended" if volume.ended else "copies"] += 1
@@ -515,7 +515,7 @@ class World:
         must_refuse = was_full and volume.is_full
         try:
             outcomes = self._committer.commit(writes)
-        except (Ended, CommitFailedError):
+        except Ended, CommitFailedError:
             expected.in_flight(modelled, may_be_full=was_full or volume.is_full)
             raise
         refused = [at for at, outcome in enumerate(outcomes) if isinstance(outcome.error, StoreFullError)]

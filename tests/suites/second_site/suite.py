@@ -331,5 +331,5 @@ def _progress(admin: blocking.Admin, name: str, *, is_queue: bool) -> Mapping[in
         if is_queue:
             return {one.partition: one.start_offset for one in admin.describe_queue(name).partitions}
         return {at.partition: one.offset for at, one in admin.group_offsets(name).items()}
-    except (UnknownGroupError, UnknownQueueError):
+    except UnknownGroupError, UnknownQueueError:
         return {}

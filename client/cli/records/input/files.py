@@ -5,10 +5,8 @@ import io
 import os
 import select
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Buffer, Iterable, Iterator
 from pathlib import Path
-
-from typing_extensions import Buffer
 
 from penstock.client.cli.records.input.entries import MAX_ENTRY_BYTES, InputError, InputProgress, InputRecord
 

@@ -35,7 +35,7 @@ def check_encoding(name: str) -> str:
         return name
     try:
         known = isinstance(codecs.getincrementaldecoder(name)().decode(b""), str)
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         known = False
     if not known:
         raise ValueError(f"there is no encoding {name!r}; some are utf-8, utf-16-le, cp1252 (Windows) and mac-roman")

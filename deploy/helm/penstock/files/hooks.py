@@ -99,7 +99,7 @@ def metrics_of(host: str) -> Metrics:
         if response.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
             return {REFUSED: 1}
         return parse_metrics(response.read().decode())
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return {}
     finally:
         connection.close()

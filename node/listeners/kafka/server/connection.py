@@ -714,7 +714,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether the client's machine has reset the connection. The loop notices that only while it reads."""
         try:
             return bool(self._transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
-        except (OSError, ValueError, AttributeError):  # it is closed; with TLS, the transport has no socket then
+        except OSError, ValueError, AttributeError:  # it is closed; with TLS, the transport has no socket then
             return True
 
     def _resume(self) -> None:

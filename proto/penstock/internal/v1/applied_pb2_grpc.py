@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import applied_pb2 as penstock_dot_internal_dot_v1_dot_applied__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AppliedServiceStub(object):
+class AppliedServiceStub:
     """Lets a node wait until another node has applied a version of the metadata.
     """
 
@@ -42,7 +42,7 @@ class AppliedServiceStub(object):
                 _registered_method=True)
 
 
-class AppliedServiceServicer(object):
+class AppliedServiceServicer:
     """Lets a node wait until another node has applied a version of the metadata.
     """
 
@@ -69,7 +69,7 @@ def add_AppliedServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AppliedService(object):
+class AppliedService:
     """Lets a node wait until another node has applied a version of the metadata.
     """
 

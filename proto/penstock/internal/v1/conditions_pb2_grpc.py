@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import conditions_pb2 as penstock_dot_internal_dot_v1_dot_conditions__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ConditionsServiceStub(object):
+class ConditionsServiceStub:
     """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
     files.
     """
@@ -43,7 +43,7 @@ class ConditionsServiceStub(object):
                 _registered_method=True)
 
 
-class ConditionsServiceServicer(object):
+class ConditionsServiceServicer:
     """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
     files.
     """
@@ -70,7 +70,7 @@ def add_ConditionsServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ConditionsService(object):
+class ConditionsService:
     """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
     files.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import console_pb2 as penstock_dot_internal_dot_v1_dot_console__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ConsoleServiceStub(object):
+class ConsoleServiceStub:
     """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
     over HTTP, and only to the console: this is not an API for programs.
     """
@@ -98,7 +98,7 @@ class ConsoleServiceStub(object):
                 _registered_method=True)
 
 
-class ConsoleServiceServicer(object):
+class ConsoleServiceServicer:
     """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
     over HTTP, and only to the console: this is not an API for programs.
     """
@@ -257,7 +257,7 @@ def add_ConsoleServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ConsoleService(object):
+class ConsoleService:
     """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
     over HTTP, and only to the console: this is not an API for programs.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import controller_pb2 as penstock_dot_internal_dot_v1_dot_controller__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ControllerServiceStub(object):
+class ControllerServiceStub:
     """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
     NO_CONTROLLER.
     """
@@ -163,7 +163,7 @@ class ControllerServiceStub(object):
                 _registered_method=True)
 
 
-class ControllerServiceServicer(object):
+class ControllerServiceServicer:
     """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
     NO_CONTROLLER.
     """
@@ -468,7 +468,7 @@ def add_ControllerServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ControllerService(object):
+class ControllerService:
     """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
     NO_CONTROLLER.
     """

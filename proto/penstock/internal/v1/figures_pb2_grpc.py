@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import figures_pb2 as penstock_dot_internal_dot_v1_dot_figures__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class FiguresServiceStub(object):
+class FiguresServiceStub:
     """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
     """
 
@@ -42,7 +42,7 @@ class FiguresServiceStub(object):
                 _registered_method=True)
 
 
-class FiguresServiceServicer(object):
+class FiguresServiceServicer:
     """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
     """
 
@@ -68,7 +68,7 @@ def add_FiguresServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FiguresService(object):
+class FiguresService:
     """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import forward_pb2 as penstock_dot_internal_dot_v1_dot_forward__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ForwardServiceStub(object):
+class ForwardServiceStub:
     """Forwards a client's request from the node that received it to the partition's leader.
     """
 
@@ -47,7 +47,7 @@ class ForwardServiceStub(object):
                 _registered_method=True)
 
 
-class ForwardServiceServicer(object):
+class ForwardServiceServicer:
     """Forwards a client's request from the node that received it to the partition's leader.
     """
 
@@ -87,7 +87,7 @@ def add_ForwardServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ForwardService(object):
+class ForwardService:
     """Forwards a client's request from the node that received it to the partition's leader.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import links_pb2 as penstock_dot_internal_dot_v1_dot_links__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class LinkServiceStub(object):
+class LinkServiceStub:
     """Lets a node probe whether it can call another one. The two also exchange their reports about links.
     """
 
@@ -42,7 +42,7 @@ class LinkServiceStub(object):
                 _registered_method=True)
 
 
-class LinkServiceServicer(object):
+class LinkServiceServicer:
     """Lets a node probe whether it can call another one. The two also exchange their reports about links.
     """
 
@@ -68,7 +68,7 @@ def add_LinkServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LinkService(object):
+class LinkService:
     """Lets a node probe whether it can call another one. The two also exchange their reports about links.
     """
 

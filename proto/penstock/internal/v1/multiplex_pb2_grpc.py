@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import multiplex_pb2 as penstock_dot_internal_dot_v1_dot_multiplex__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class MultiplexServiceStub(object):
+class MultiplexServiceStub:
     """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
     streams.
     """
@@ -43,7 +43,7 @@ class MultiplexServiceStub(object):
                 _registered_method=True)
 
 
-class MultiplexServiceServicer(object):
+class MultiplexServiceServicer:
     """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
     streams.
     """
@@ -70,7 +70,7 @@ def add_MultiplexServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class MultiplexService(object):
+class MultiplexService:
     """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
     streams.
     """

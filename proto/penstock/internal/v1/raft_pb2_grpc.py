@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import raft_pb2 as penstock_dot_internal_dot_v1_dot_raft__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RaftServiceStub(object):
+class RaftServiceStub:
     """Consensus between the nodes of a cluster, on the peer listener.
     """
 
@@ -42,7 +42,7 @@ class RaftServiceStub(object):
                 _registered_method=True)
 
 
-class RaftServiceServicer(object):
+class RaftServiceServicer:
     """Consensus between the nodes of a cluster, on the peer listener.
     """
 
@@ -71,7 +71,7 @@ def add_RaftServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class RaftService(object):
+class RaftService:
     """Consensus between the nodes of a cluster, on the peer listener.
     """
 

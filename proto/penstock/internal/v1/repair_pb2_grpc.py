@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import repair_pb2 as penstock_dot_internal_dot_v1_dot_repair__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RepairServiceStub(object):
+class RepairServiceStub:
     """Lets a replica read its damaged batches from another replica, leader or follower (rule 73).
     """
 
@@ -42,7 +42,7 @@ class RepairServiceStub(object):
                 _registered_method=True)
 
 
-class RepairServiceServicer(object):
+class RepairServiceServicer:
     """Lets a replica read its damaged batches from another replica, leader or follower (rule 73).
     """
 
@@ -68,7 +68,7 @@ def add_RepairServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class RepairService(object):
+class RepairService:
     """Lets a replica read its damaged batches from another replica, leader or follower (rule 73).
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import replication_pb2 as penstock_dot_internal_dot_v1_dot_replication__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ReplicationServiceStub(object):
+class ReplicationServiceStub:
     """Replication from leader to follower. The follower dials; one stream for each pair of nodes and direction, carrying
     all partitions that the dialling node follows there.
     """
@@ -43,7 +43,7 @@ class ReplicationServiceStub(object):
                 _registered_method=True)
 
 
-class ReplicationServiceServicer(object):
+class ReplicationServiceServicer:
     """Replication from leader to follower. The follower dials; one stream for each pair of nodes and direction, carrying
     all partitions that the dialling node follows there.
     """
@@ -70,7 +70,7 @@ def add_ReplicationServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ReplicationService(object):
+class ReplicationService:
     """Replication from leader to follower. The follower dials; one stream for each pair of nodes and direction, carrying
     all partitions that the dialling node follows there.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from penstock.internal.v1 import transactions_pb2 as penstock_dot_internal_dot_v1_dot_transactions__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.80.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class TransactionPeerServiceStub(object):
+class TransactionPeerServiceStub:
     """---- between nodes
 
     The calls between transaction coordinators and the nodes that have the participating partitions and groups.
@@ -54,7 +54,7 @@ class TransactionPeerServiceStub(object):
                 _registered_method=True)
 
 
-class TransactionPeerServiceServicer(object):
+class TransactionPeerServiceServicer:
     """---- between nodes
 
     The calls between transaction coordinators and the nodes that have the participating partitions and groups.
@@ -107,7 +107,7 @@ def add_TransactionPeerServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class TransactionPeerService(object):
+class TransactionPeerService:
     """---- between nodes
 
     The calls between transaction coordinators and the nodes that have the participating partitions and groups.

@@ -192,7 +192,7 @@ class RawClient(NamedTuple):
                 payload = await self.reader.readexactly(int.from_bytes(head[:3]))
                 if head[3] in kinds:
                     return Frame(head[3], head[4], int.from_bytes(head[5:]), payload)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
 
     async def round_trip(self) -> bool:

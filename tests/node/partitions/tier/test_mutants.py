@@ -186,6 +186,6 @@ async def test_the_tests_of_its_rule_find_a_mutant(name, tmp_path, monkeypatch):
             (tmp_path / test_name).mkdir()
             try:
                 await test(tmp_path / test_name)
-            except (AssertionError, BackupError, FileNotFoundError, pytest.fail.Exception):
+            except AssertionError, BackupError, FileNotFoundError, pytest.fail.Exception:
                 failed += 1
     assert failed

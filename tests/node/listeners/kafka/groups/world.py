@@ -100,7 +100,7 @@ class KafkaWorld(GroupWorld):
         self.note("late", request.kind, request.member_id, "at", term.place)
         try:
             answer = self._answer(client, request, term)
-        except (PenstockError, VoidError):
+        except PenstockError, VoidError:
             return
         if request.member_id == client.member_id and request.member_id in term.core.group.members:
             client.heard_ms = self.now_ms
