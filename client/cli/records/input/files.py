@@ -23,7 +23,10 @@ def chunks_of(path: Path | None, progress: InputProgress) -> Iterator[bytes]:
 
 
 def unpacked(path: Path | None, progress: InputProgress) -> Iterator[bytes]:
-    """Like `chunks_of`, but decompress the input if its first bytes say so. Raises InputError after the valid part."""
+    """Like `chunks_of`, but decompress the input if its first bytes say so. Raises InputError.
+
+    Decompressors work in blocks, so the last of them waits for more input, and is lost with an error.
+    """
     from xopen import xopen  # noqa: PLC0415  it loads all decompressors, which other commands do not need
 
     with _opened(path, progress) as file:

@@ -23,9 +23,11 @@ _UNCHANGED = webencodings.Encoding("latin-1", codecs.lookup("latin-1"))
 """Makes a character of each byte, so that encoding the text gives the same bytes."""
 _LATER_MARKS = re.compile("([\r\n])\ufeff+")
 _NAME_IT = f"name its encoding, as in --encoding cp1252 or utf-16-le, or add --encoding {BINARY} if it is no text"
+_BY_ITS_MARK = f"its byte-order mark says that it is, so save it again, or add --encoding {BINARY} for lines of bytes"
 _NO_TEXT = (
-    "has zero bytes, so it is no text, or UTF-16 without its mark. Save a spreadsheet as CSV, unpack an archive, "
-    f"or add --encoding utf-16-le. To publish bytes as they are, use --whole-file, or --encoding {BINARY} for lines"
+    "has zero bytes, so the input is no text, or UTF-16 without its mark. Save a spreadsheet as CSV, unpack an archive "
+    "or a compressed file, or add --encoding utf-16-le. If they belong to the text, add --encoding utf-8. To publish "
+    f"bytes as they are, use --whole-file, or --encoding {BINARY} for lines"
 )
 
 
@@ -51,9 +53,12 @@ def as_utf8(
         codec = codecs.lookup(encoding or "utf-8")
         unmarked = webencodings.Encoding(codec.name, codec)
     decoder, position = webencodings.IncrementalDecoder(unmarked, errors="strict"), _TextPosition()
-    for text in _decoded(chunks, decoder, position):
-        if position.is_at_start and not allows_zero and "\0" in text[:HEAD_CHARACTERS]:
-            raise InputError(None, f"the input {_NO_TEXT}")
+    for text in _decoded(chunks, decoder, unmarked, position):
+        if position.is_at_start and not allows_zero and (zero := text.find("\0", 0, HEAD_CHARACTERS)) >= 0:
+            is_said_to_be_text = encoding and unmarked.name == decoder.encoding.name == "utf-8"
+            if not is_said_to_be_text:
+                position.pass_by(text[:zero])
+                raise InputError(position.line, _NO_TEXT)
         cleaned = text
         if "\ufeff" in text:  # each of several joined files has its mark
             cleaned = _LATER_MARKS.sub(r"\1", position.last_character + text)[1:]
@@ -91,7 +96,10 @@ class _TextPosition:
 
 
 def _decoded(
-    chunks: Iterable[bytes], decoder: webencodings.IncrementalDecoder, position: _TextPosition
+    chunks: Iterable[bytes],
+    decoder: webencodings.IncrementalDecoder,
+    unmarked: webencodings.Encoding,
+    position: _TextPosition,
 ) -> Iterator[str]:
     for chunk in chain(filter(None, chunks), (b"",)):
         # The decoder holds back a first line that is shorter than a mark, unless it is told that no more will come.
@@ -102,6 +110,8 @@ def _decoded(
             name = decoder.encoding.name
             yield error.object[: error.start].decode(name)
             what = f"is not {name.upper()} (byte 0x{error.object[error.start]:02x}{position.before()})"
-            raise InputError(position.line, f"{what}; {_NAME_IT}") from error
+            raise InputError(
+                position.line, f"{what}; {_NAME_IT if decoder.encoding is unmarked else _BY_ITS_MARK}"
+            ) from error
         except UnicodeError as error:  # `--encoding utf-16` needs a mark
             raise InputError(1, f"is not {decoder.encoding.name.upper()}: {error}; {_NAME_IT}") from error

@@ -44,6 +44,21 @@ def test_zero_bytes_show_that_a_file_is_no_text(data: bytes, must_be_text: bool)
         _read(data, size=100, must_be_text=must_be_text)
 
 
+def test_zero_bytes_pass_in_what_is_said_to_be_utf_8() -> None:
+    data = b"a,b\n1,x\0y\n"
+    with pytest.raises(InputError, match=r"line 2 has zero bytes.*--encoding utf-8"):
+        _read(data, size=100, must_be_text=True)
+    assert _read(data, "UTF8", size=100, must_be_text=True) == data
+    with pytest.raises(InputError, match="has zero bytes"):
+        _read(TEXT.encode("utf-32"), "utf-8", size=100)
+
+
+def test_a_wrong_byte_after_a_mark_is_not_blamed_on_the_option() -> None:
+    with pytest.raises(InputError, match=r"line 2 is not UTF-8.*byte-order mark") as raised:
+        _read(codecs.BOM_UTF8 + b"a\ncaf\xe9\n", "cp1252")
+    assert "cp1252" not in str(raised.value)
+
+
 def test_later_zero_bytes_pass_as_in_a_log_after_a_crash() -> None:
     data = b"a line\n" * 2_000 + bytes(100) + b"the next\n"
     assert _read(data, size=len(data)) == data
