@@ -36,7 +36,12 @@ def new_client(context: ssl.SSLContext | None) -> httpx.AsyncClient:
 
 async def ask(client: httpx.AsyncClient, request: httpx.Request, max_bytes: int) -> HttpAnswer:
     """Send a request, and read its answer. Raises TooLargeError, httpx.HTTPError and OSError."""
-    response, body = await client.send(request, stream=True), bytearray()
+    try:
+        response = await client.send(request, stream=True)
+    except httpx.RemoteProtocolError, httpx.ReadError, httpx.WriteError:
+        # The server may close a kept connection just as the request arrives. No request here changes anything.
+        response = await client.send(request, stream=True)
+    body = bytearray()
     try:
         async for part in response.aiter_raw():
             body += part

@@ -18,7 +18,7 @@ class ForeignRegistry(ThreadingHTTPServer):
         self.versions, self.levels, self.max_id = [], {"": "BACKWARD"}, 0
         self.paths, self.authorizations = [], set()
         self.before = lambda _: None
-        """Called with each path. What it returns is the answer instead: status, headers, body."""
+        """Called with each path. What it returns is the answer instead: status, headers, body; or () for none."""
         self._thread = threading.Thread(target=self.serve_forever, args=(0.01,))
 
     def __enter__(self):
@@ -75,6 +75,9 @@ class _Handler(BaseHTTPRequestHandler):
         registry.paths.append(self.path)
         registry.authorizations.add(self.headers["Authorization"])
         answer = registry.before(self.path)
+        if answer == ():
+            self.close_connection = True
+            return
         if answer is None:
             path, _, query = self.path.partition("?")
             content = registry.answer([unquote(part) for part in path.split("/")[1:]], dict(parse_qsl(query)))

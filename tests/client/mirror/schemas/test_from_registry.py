@@ -233,6 +233,14 @@ async def test_the_next_address_is_used_when_one_fails(source):
     assert copier.target.versions == {"s1": [(1, 1, False)]}
 
 
+async def test_a_request_is_repeated_if_the_server_closes_its_connection(source, copier):
+    fill(source, 1)
+    source.before = lambda _: () if len(source.paths) == 2 else None
+    await copier.copy()
+    assert copier.target.versions == {"s1": [(1, 1, False)]}
+    assert source.paths[1] == source.paths[2]
+
+
 def basic(text):
     return "Basic " + base64.b64encode(text.encode()).decode()
 
