@@ -37,6 +37,7 @@ from penstock.storage.block_index import (
 from penstock.storage.blocks import FIRST_SEGMENT, UNREADABLE, EncodedBlock, encode
 from penstock.storage.checkpoints import ActiveSegment, append_blocks, segment_limit
 from penstock.storage.directory import (
+    DAMAGED_FILE,
     DATA_FILE,
     FIRST_MAP_BYTES,
     JOURNAL_FILE,
@@ -62,7 +63,6 @@ from penstock.storage.system_errors import FREE_SPACE, remedy_of
 LOG = logging.getLogger("penstock.storage.conversion")
 
 LEGACY_FILE = "legacy.mdb"
-DAMAGED_FILE = "legacy.mdb.damaged"
 PORTION_BYTES = 8 * 1024 * 1024
 """A portion ends with the batch that reaches this size, or a quarter of the free space."""
 ROOM_BYTES = PORTION_BYTES + MAX_BATCH_BYTES + 2 * SLACK_BYTES

@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from penstock.storage import layout
 from penstock.storage.block_index import blocks_in
-from penstock.storage.blocks import INLINE
-from penstock.storage.directory import DATA_FILE, SEGMENTS
+from penstock.storage.blocks import INLINE, UNREADABLE
+from penstock.storage.directory import DAMAGED_FILE, DATA_FILE, SEGMENTS
 from penstock.storage.errors import DamagedBlockError, SegmentGoneError, StaleCompactionError
 from penstock.storage.layout import LogRow
 from penstock.storage.log import Log
@@ -36,8 +36,8 @@ RANGE_BYTES = 1024 * 1024
 
 
 def file_of(segment: int) -> str:
-    """Return the file that has the blocks of a segment, or of INLINE, as a path in the store's folder."""
-    return DATA_FILE if segment == INLINE else f"{SEGMENTS}/{segment_name(segment)}"
+    """Return the file that has the blocks of a segment, or INLINE or UNREADABLE, as a path in the store's folder."""
+    return {INLINE: DATA_FILE, UNREADABLE: DAMAGED_FILE}.get(segment) or f"{SEGMENTS}/{segment_name(segment)}"
 
 
 # ---- reading

@@ -35,14 +35,16 @@ from penstock.storage import (
     StoreFullError,
     conversion,
 )
-from penstock.storage.conversion import DAMAGED_FILE, LEGACY_FILE
+from penstock.storage.blocks import UNREADABLE
+from penstock.storage.conversion import LEGACY_FILE
+from penstock.storage.directory import DAMAGED_FILE
 from penstock.storage.env import StoreEnvironment
 from penstock.storage.errors import ForeignStoreError
 from penstock.storage.layout import damaged, offset_key
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.meta_pages import DamagedMetaPagesError, check_commit_number, note_commit, read_meta_page
 from penstock.storage.old_store import BATCHES
-from penstock.storage.repair import read_range
+from penstock.storage.repair import file_of, read_range
 from tests.storage.integrity import check_integrity
 from tests.storage.old_format import convert_only_the_state, turn_old
 from tests.storage.support import (
@@ -460,7 +462,7 @@ def test_batches_that_cannot_be_read_stay_as_damage_and_cost_no_others(
             assert [each.key for each in store.environment.early_damage] == [key(1)]
             assert unreadable(store, written) == {key(1): [7, 8, 10, 11, 12, 59]}
     assert "6 offsets between 7 and 59 cannot be read" in caplog.text
-    assert [file.name for file in old.glob("legacy*")] == [DAMAGED_FILE]
+    assert [file.name for file in old.glob("legacy*")] == [DAMAGED_FILE] == [file_of(UNREADABLE)]
 
 
 def test_a_search_by_time_does_not_pass_over_unreadable_batches(old: Path) -> None:
