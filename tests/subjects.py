@@ -27,7 +27,7 @@ SUBJECTS = {
     "client": r"^(client/(?!cli/|mirror/|backup/)|testing/)",
     "cli": r"^client/cli/",
     "operations": r"^(cluster/(operations|remedies)/|console/|node/listeners/(console|metrics)/)|/health/",
-    "process": r"^(systems/|node/(parts/|process/|settings/|test_))",
+    "process": r"^(systems/|node/(founding/|parts/|process/|settings/|test_))",
     "docs": r"^docs/",
     "deploy": r"^deploy/",
     "released": r"^released/(?!test_upgrade)",

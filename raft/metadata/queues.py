@@ -6,7 +6,7 @@ The values are frozen, so any thread may read them. The delivery state of record
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol import limits
@@ -76,7 +76,8 @@ def settings_record(settings: QueueSettings) -> pb.StoredQueueSettings:
     """Return the stored form of settings."""
     kept = [pb.KeptQueueSetting(name=name, value=value) for name, value in settings.kept]
     priorities = [pb.TopicPriority(topic=topic, priority=priority) for topic, priority in settings.priorities]
-    return pb.StoredQueueSettings(**settings._asdict() | {"kept": kept, "priorities": priorities})
+    values: dict[str, Any] = {**settings._asdict(), "kept": kept, "priorities": priorities}
+    return pb.StoredQueueSettings(**values)
 
 
 def settings_of(record: pb.StoredQueueSettings) -> QueueSettings:

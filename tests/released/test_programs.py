@@ -45,6 +45,7 @@ CHANGED_DEFAULTS = {
     "penstock produce --encode": "None",
     "penstock.client.Admin.list_offsets(isolation)": "None",
     "penstock.client.Consumer.__init__(isolation)": "'read_committed'",
+    "penstock.client.QueueDescription.__init__(knows_workers)": "True",
     "penstock.client.blocking.Admin.list_offsets(isolation)": "None",
     "penstock.client.blocking.Consumer.__init__(isolation)": "'read_committed'",
 }

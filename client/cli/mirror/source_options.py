@@ -109,7 +109,7 @@ def source_of(options: Mapping[str, Any], environment: Mapping[str, str]) -> Sou
         variables = {name: value for name, value in variables.items() if name not in _ADDRESSES}
     given = variables | typed
     _check(given, lambda name: option_of(name) if name in typed else variable_of(name))
-    plain = {one.name: given[one.name] for one in fields(SourceOptions) if one.name in given}
+    plain: dict[str, Any] = {one.name: given[one.name] for one in fields(SourceOptions) if one.name in given}
     plain["unverified"] = _TRUTH[str(given.get("unverified", False)).lower()]
     return SourceOptions(**plain, credentials=combined(_credentials(typed), _credentials(variables)))
 

@@ -16,7 +16,7 @@ from penstock.protocol.compression import DecompressionError, compress
 from penstock.protocol.limits import MAX_RECORDS_SIZE
 from penstock.v1 import record_pb2 as pb
 
-_PRIVATE = {"flags": mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS} if hasattr(mmap, "MAP_PRIVATE") else {}
+_PRIVATE: "dict[str, Any]" = {"flags": mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS} if hasattr(mmap, "MAP_PRIVATE") else {}
 """The flags for memory that no other process shares. Windows has no other kind."""
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = Struct(">8sii")  # magic, version, lowest version of a reader
