@@ -52,7 +52,7 @@ def play(
     """Play the stories on a new cluster. With a release as `code`, client, command line and nodes are its own."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PENSTOCK_", "CELERY_"))}
     environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    plan = new_plan(has_kafka=False)
+    plan = new_plan()
     if code in {TODAY, REDIS}:
         cluster = formatted(folder / "cluster", plan)
     else:

@@ -194,7 +194,7 @@ MUTANTS = [
         "state",
         "topics before the plan",
         "a restore that is refused has created topics",
-        Edit(RestoreJob, "_topic_step", "options, validate_only=True)", "options, validate_only=False)"),
+        Edit(RestoreJob, "_topic_step", "new, restore, validate_only=True)", "new, restore, validate_only=False)"),
         "other schema",
         ("RefusedBeforeAnyChange",),
     ),
