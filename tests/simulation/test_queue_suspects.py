@@ -96,6 +96,21 @@ def test_it_finds_a_job_that_kills_it_although_new_jobs_keep_coming(name, max_de
     assert (world.jobs - world.done, world.given_up) == ({bad}, {bad})
 
 
+def test_it_does_so_if_each_run_that_is_trusted_takes_the_bad_job_and_a_new_one():
+    async def two_jobs(worker):
+        reader = worker.reader()
+        jobs = await reader.poll(2, 2)
+        for job in jobs:
+            await worker.work(job)
+        reader.settle_by_hand(jobs, DONE)
+        await reader.finish()
+
+    world = World({"a": 2}, fatal={("a", 1): 0}, max_deliveries=2)
+    for _ in range(12):
+        run_nightly(world, two_jobs, new_jobs=2)
+    assert world.given_up == {("a", 1)}
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_it_does_so_if_old_jobs_take_longer_to_read_than_new_ones(restarts):
     world, began_ms = World({"a": 4}, fatal={("a", 0): 0}), {}
@@ -473,6 +488,35 @@ def test_a_last_delivery_runs_beside_no_task_of_another_queue():
 # ---- no suspect starves
 
 
+def accused_beside(program, seconds):
+    """Return a world whose first job kills, and becomes accused while the worker runs others."""
+    world = World({"a": 100_000}, seconds=seconds, fatal={("a", 0): 0.5})
+    stand = world.stands["a"]
+    world.lose(1, 3)
+    stand.partition.entries[0].lost += 2
+    taken, worker = stand.take(1), Worker(world, partial(program, slots=3))
+    world.run(5)
+    stand.settle(taken, UNTOUCHED)
+    return world, worker
+
+
+@pytest.mark.parametrize("name", HANDLERS)
+def test_an_accused_job_does_not_stop_a_worker_that_has_a_long_job(name):
+    world, worker = accused_beside(HANDLERS[name], lambda job: 1_500 if job == ("a", 1) else 5)
+    world.run(1_400)
+    assert len(world.done) > 0.75 * 2 * 1_400 / 5
+    world.run(2_000, lambda: world.given_up)
+    worker.kill()
+    assert (world.given_up, ("a", 1) in world.done) == ({("a", 0)}, True)
+
+
+def test_it_gets_its_turn_in_a_worker_that_has_only_long_jobs():
+    world, worker = accused_beside(process, lambda job: 500 + job[1] % 3 * 170)
+    world.run(20_000, lambda: world.given_up)
+    worker.kill()
+    assert world.given_up == {("a", 0)}
+
+
 @pytest.mark.parametrize("lost", [2, 3, 4])
 @pytest.mark.parametrize("task_s", [0.3, 20, 3_600])
 @pytest.mark.parametrize("queue", "ab")
@@ -524,6 +568,13 @@ MUTANTS = {
     ),
     "it does not wait for a read": SourceMutant(RECOVERS, Queue, "_awaits_reads", "not has_others", "False"),
     "suspects take no turns": SourceMutant(RECOVERS, Suspects, "on_lost", "= loss.number,", "= 0,"),
+    "an accused job loses its turn beside a new one": SourceMutant(
+        test_it_does_so_if_each_run_that_is_trusted_takes_the_bad_job_and_a_new_one,
+        *(Suspects, "on_lost", " or (was_accused and loss.jobs > 1)", ""),
+    ),
+    "a worker never waits longer for room": SourceMutant(
+        test_it_gets_its_turn_in_a_worker_that_has_only_long_jobs, Separation, "ask", "2 * wait_ms", "wait_ms"
+    ),
     "the search does not narrow": SourceMutant(
         partial(test_a_job_that_kills_a_worker_of_batches_is_the_only_dead_letter, 1, 20),
         *(Suspects, "on_lost", "together // PARTS", "together"),

@@ -15,6 +15,9 @@ from penstock.client.consumer.queue.jobs import Job, Lease
 
 ALONE_MS = 30_000
 """A job that must run alone waits for the running ones, but not once none has started or ended for this long."""
+WORK_PER_WAIT = 10
+"""An *accused* job starts beside no other. A worker that has waited in vain works on for so many times as long. Then it
+waits twice as long as before, so that the job's turn comes even if all others are long."""
 PROBE_MS = 250
 """How often a worker that makes room asks whether the job is still next. Another worker may have taken it."""
 IGNORED_MS = 2_000
@@ -27,6 +30,14 @@ class Ask(NamedTuple):
     is_busy: bool = False
     needs_more: bool = False
     most_wait_ms: int = NEVER_MS
+
+
+class _Postponement(NamedTuple):
+    """A worker has stopped making room for a queue's job."""
+
+    core: WorkerCore
+    until_ms: int
+    next_wait_ms: int
 
 
 class Separation:
@@ -43,6 +54,9 @@ class Separation:
         """Since when other queues have waited for the one that has the turn, without its reader asking."""
         self._running = self._changed_ms = 0
         """During a turn: how many jobs run, and when that number has last changed."""
+        self._postponed: _Postponement | None = None
+        self._is_asking_again = False
+        """Whether the postponed queue's last Take would learn that such a job is still next."""
         self._pressed: Lease | None = None
         """The oldest job of a batch that the program cannot begin. It needs more while it holds this one."""
 
@@ -64,7 +78,11 @@ class Separation:
         if self._is_alone(now_ms):
             return None
         if self.turn is None:
-            return Ask(is_busy=len(self._cores) > 1 or not self._is_empty())
+            needs_more = False
+            if self._postponed is not None and self._postponed.core is core:
+                needs_more = now_ms < self._postponed.until_ms and not self._is_empty()
+                self._is_asking_again = not needs_more
+            return Ask(is_busy=len(self._cores) > 1 or not self._is_empty(), needs_more=needs_more)
         if self.turn is not core:
             self._ignored_ms = min(self._ignored_ms, now_ms)
             if now_ms >= self._ignored_ms + IGNORED_MS:
@@ -74,7 +92,13 @@ class Separation:
         has_room = self._has_room(now_ms)
         if self._is_empty():
             return Ask(most_wait_ms=0)
-        return Ask(is_busy=True, needs_more=has_room, most_wait_ms=0) if now_ms >= self._probe_ms else None
+        if now_ms < self._probe_ms:
+            return None
+        if has_room:
+            wait_ms = self._wait_ms(now_ms)
+            self._postponed = _Postponement(core, now_ms + WORK_PER_WAIT * wait_ms, 2 * wait_ms)
+        self._is_asking_again = not has_room
+        return Ask(is_busy=True, needs_more=has_room, most_wait_ms=0)
 
     def ask_for_batch(self, core: WorkerCore, now_ms: int, wait_ms: int) -> Ask | None:
         """Like `ask`, for a program that polls. If it needs more, its leases are renewed once, for the work."""
@@ -104,6 +128,9 @@ class Separation:
         if is_in_the_way:
             return
         core.add(jobs, size, now_ms)
+        has_passed = bool(jobs) if is_suspect else self._is_asking_again
+        if has_passed and self._postponed is not None and self._postponed.core is core:
+            self._postponed = None
         if is_suspect and jobs:
             self._alone = core, jobs[0].lease
         if is_suspect and not jobs:
@@ -139,8 +166,12 @@ class Separation:
         if self._is_empty():
             return True
         youngest = (next(reversed(core.started.values())).began_ms for core in self._cores if core.started)
-        is_still = now_ms >= max(self._changed_ms, *youngest, 0) + ALONE_MS
+        is_still = now_ms >= max(self._changed_ms, *youngest, 0) + self._wait_ms(now_ms)
         return is_still and not any(core.unstarted or core.has_unsent for core in self._cores)
+
+    def _wait_ms(self, now_ms: int) -> int:
+        postponed = self._postponed
+        return ALONE_MS if postponed is None or now_ms < postponed.until_ms else postponed.next_wait_ms
 
 
 def _is_held(lease: Lease | None, now_ms: int) -> bool:

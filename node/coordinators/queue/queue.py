@@ -579,10 +579,13 @@ class Queue:
         """Add a partition's suspects to a delivery. Return the next one if the worker may not have it."""
         suspects = self.context.suspects
         while delivery.jobs_left and (entry := partition.next_suspect()):
-            if not suspects.admits(request, entry):
+            needs_room = request.is_busy and suspects.is_accused(entry) and suspects.runs_alone(request, entry)
+            if needs_room and request.needs_more:  # its jobs may run for hours, so it goes on with others
+                break
+            if not (needs_room or suspects.admits(request, entry)):
                 return entry
             delivery.is_suspect = suspects.runs_alone(request, entry)
-            lacks_room = request.is_busy and (suspects.is_accused(entry) or not request.needs_more)
+            lacks_room = request.is_busy and not request.needs_more
             if not (delivery.is_suspect and lacks_room):
                 if not partition.give(entry, delivery):
                     break

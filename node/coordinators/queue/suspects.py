@@ -221,8 +221,8 @@ class Suspects:
         if entry in holding.apart:
             together = 1 if loss.is_at_risk else loss.apart  # a batch that cannot be divided counts as one job
         self._remove(entry, holding)
-        if together > (entry.limit or together):  # that tells nothing new, so the search goes on where it was
-            entry.turn = 0
+        if together > (entry.limit or together) or (was_accused and loss.jobs > 1):
+            entry.turn = 0  # that tells nothing new, so the search goes on where it was
         elif entry.is_suspect and entry.deliveries + entry.lost >= min(FREE_DELIVERIES, most - 1):
             entry.turn, entry.limit = loss.number, -(-together // PARTS)  # rounded up
         entry.is_suspect = True

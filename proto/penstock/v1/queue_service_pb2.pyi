@@ -147,8 +147,8 @@ class TakeRequest(_message.Message):
     needs_more: _builtins.bool
     """With `batch`: the worker cannot begin without more jobs, and its leases will run out. It gets any suspects. If it
     then dies, the suspects that it held count as one job.
-    With `busy`: its jobs may run for hours. It gets a suspect that should run alone, unless that has had
-    `max_deliveries` and has the limit 1.
+    With `busy`: its jobs may run for hours. It gets a suspect that should run alone. If that has had
+    `max_deliveries` and has the limit 1, it gets other jobs instead.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
