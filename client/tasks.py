@@ -5,7 +5,7 @@ import contextlib
 import sys
 import traceback
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.protocol.tasks import spawn as spawn
 
@@ -14,13 +14,11 @@ TURNS = 16
 takes less than a millisecond."""
 LOOK_AGAIN_S = 1.0
 """How often a loop that goes on for a LoopShutdownTask asks whether that is still needed."""
-T = TypeVar("T")
 
 
-def spawn_now(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-    """Make a task that runs at once, until its first wait. With Python 3.11 it begins in the loop's next turn."""
+def spawn_now[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Make a task that runs at once, until its first wait."""
     return asyncio.Task(work, loop=asyncio.get_running_loop(), eager_start=True)
-    return spawn(work)
 
 
 async def let_loop_run() -> None:
@@ -46,7 +44,7 @@ def is_called_by(package: str) -> bool:
     return any(f"{frame.f_globals.get('__name__')}.".startswith(f"{package}.") for frame, _ in frames)
 
 
-async def end_tasks(tasks: Iterable["asyncio.Task[None]"]) -> None:
+async def end_tasks(tasks: Iterable[asyncio.Task[None]]) -> None:
     """Cancel the tasks and wait until they have ended, even if the caller is cancelled meanwhile.
 
     So a `close` always completes. It runs within `cancelled_afterwards`, which raises the cancellation at the end.
@@ -84,10 +82,10 @@ class TaskRestarter:
         self._due: list[Callable[[], None]] = []
         self._is_closed = False
 
-    def watch(self, task: "asyncio.Task[None]", restart: Callable[[], None]) -> None:
+    def watch(self, task: asyncio.Task[None], restart: Callable[[], None]) -> None:
         """Call `restart` if the task is cancelled before `close`, or a signal handler raises in it."""
 
-        def ended(task: "asyncio.Task[None]") -> None:
+        def ended(task: asyncio.Task[None]) -> None:
             if self._is_closed:
                 return
             if task.cancelled() or isinstance(task._exception, SystemExit | KeyboardInterrupt):  # noqa: SLF001 - with exception(), asyncio would not log a bug

@@ -22,6 +22,7 @@ import grpc
 from penstock.client import clock
 from penstock.client.errors import UnavailableError
 from penstock.client.network.advertised import NodeAddressOf, as_advertised
+from penstock.client.network.channels import ClientChannel
 from penstock.client.network.failures import error_of_call, within
 from penstock.protocol.addressee import (
     ASKING,
@@ -38,7 +39,6 @@ from penstock.protocol.addressee import (
 )
 from penstock.protocol.calls import status_of
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.loop_grpc.channel import LoopChannel
 from penstock.protocol.reasons import Reason
 from penstock.protocol.stream_status import failure_of
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
@@ -232,6 +232,7 @@ class ClusterBoundChannel:
         self.wrong_node = ""
         """The error message of another node of the cluster, if that node was reached instead."""
         self._channel = channel
+        self._lease = channel.lease() if isinstance(channel, ClientChannel) else None
         self._address = address
         self._cluster = cluster
         self._node = node
@@ -242,7 +243,7 @@ class ClusterBoundChannel:
     @property
     def is_behind(self) -> bool:
         """See ClientChannel. grpcio reads in threads of its own, so its channels never are."""
-        return getattr(self._channel, "is_behind", False)
+        return isinstance(self._channel, ClientChannel) and self._channel.is_behind
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._channel, name)
@@ -291,7 +292,7 @@ class ClusterBoundChannel:
     ) -> Any:
         needs_identity = not self._cluster.cluster_uuid
         # grpcio computes deadlines from time.time. If the program has changed that, the client times the call itself.
-        is_misdated = not isinstance(self._channel, LoopChannel) and clock.is_set()
+        is_misdated = not isinstance(self._channel, ClientChannel) and clock.is_set()
         timeout_s = options.pop("timeout", None) if is_misdated else None
         call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
         self._calls.add(id(call))

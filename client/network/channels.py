@@ -10,10 +10,11 @@ import encodings.idna  # noqa: F401 - host names need it, and nothing is importe
 import os
 import re
 import socket
-from collections.abc import Callable, Sequence
+import weakref
+from collections.abc import AsyncGenerator, Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 
@@ -32,8 +33,7 @@ from penstock.protocol.loop_grpc.channel import ClientConnection, ConnectError, 
 from penstock.protocol.loop_grpc.dialing import ResolvedAddress
 from penstock.protocol.loop_grpc.headers import Code
 
-T = TypeVar("T")
-ChannelOptions: TypeAlias = Sequence[tuple[str, int | str]]
+type ChannelOptions = Sequence[tuple[str, int | str]]
 CLIENT_ID = "grpc.primary_user_agent"
 """The option whose value begins the user agent."""
 _SYSTEM_RESOLVER = re.compile(r"^(?:dns:///|(?:dns|ipv[46]):(?![0-9]*$|/))")
@@ -98,6 +98,33 @@ class ClientChannel(LoopChannel):
         self._user_agent = f"{dict(options).get(CLIENT_ID, '')} grpc-python-penstock/{__version__}".lstrip()
         self._credentials, self._proxy = credentials, proxy
         self._pid = os.getpid()
+        self._lease: Callable[[], AsyncGenerator[None] | None] = lambda: None
+
+    def lease(self) -> object:
+        """Return an object for the owner to keep. When it is freed, or the loop ends, the channel disconnects.
+
+        Otherwise the loop would keep the connections of a client that nobody closes. The object is an asynchronous
+        generator, because a loop closes those in both cases, and at its end only after all tasks.
+        """
+
+        async def held() -> AsyncGenerator[None]:
+            try:
+                yield
+            finally:
+                self.disconnect()
+
+        lease = held()
+        self._lease = weakref.ref(lease)
+        next(lease.asend(None).__await__(), None)  # runs it to its `yield`
+        return lease
+
+    async def close(self, grace: float | None = None) -> None:
+        """See LoopChannel."""
+        try:
+            await super().close(grace)
+        finally:
+            if (lease := self._lease()) is not None:
+                await lease.aclose()  # or the loop would make a task for that, maybe in its last turn
 
     @property
     def is_behind(self) -> bool:
@@ -139,7 +166,7 @@ class ClientChannel(LoopChannel):
         return await super()._greet(connected)
 
 
-async def _in_thread(function: Callable[[], T]) -> T:
+async def _in_thread[T](function: Callable[[], T]) -> T:
     """Call a function in a daemon thread. The loop's own threads may all be busy, and would hold up its end."""
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()

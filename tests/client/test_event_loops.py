@@ -1,11 +1,13 @@
 """Asyncio clients whose event loop ends, or whose tasks somebody cancels."""
 
 import asyncio
+import gc
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
+import psutil
 import pytest
 
 from penstock.client import Admin, ClientClosedError, Consumer, Producer, blocking
@@ -49,6 +51,36 @@ def test_the_next_loop_gets_an_error_that_says_what_to_do(served: ServedCluster,
 
     asyncio.run(first())
     asyncio.run(second())
+
+
+def connections_to(bootstrap: str) -> list[object]:
+    ports = {int(address.rpartition(":")[2]) for address in bootstrap.split(",")}
+    return [one for one in psutil.Process().net_connections() if one.raddr and one.raddr.port in ports]
+
+
+@pytest.mark.parametrize("use", ["send", "poll", "admin"])
+def test_the_connections_of_an_open_client_end_with_its_loop(served: ServedCluster, use: str) -> None:
+    served.cluster.create("orders")
+    make, call = USES[use]
+    client = make(bootstrap := served.cluster.bootstrap())
+
+    async def main() -> None:
+        await client.open()
+        await call(client)
+        await until(lambda: bool(connections_to(bootstrap)))
+
+    asyncio.run(main())
+    assert connections_to(bootstrap) == []
+
+
+async def test_an_admin_client_that_nothing_refers_to_disconnects(cluster: Cluster) -> None:
+    admin = Admin(cluster.bootstrap())
+    await admin.open()
+    await admin.list_topics()
+    assert connections_to(cluster.bootstrap())
+    del admin
+    gc.collect()
+    await until(lambda: not connections_to(cluster.bootstrap()))
 
 
 async def test_a_loop_in_another_thread_gets_it_too(cluster: Cluster) -> None:

@@ -13,8 +13,10 @@ from hypothesis import strategies as st
 
 from penstock.node.cluster.peers import CHANNEL_OPTIONS
 from penstock.node.services.rpc.server import new_server
+from penstock.protocol.http2.h2_session import H2Session
+from penstock.protocol.http2.library import nghttp2_session
 from penstock.protocol.loop_grpc.calls import ClientCall, Codec
-from penstock.protocol.loop_grpc.channel import _ClientConnection
+from penstock.protocol.loop_grpc.channel import ClientConnection
 from penstock.protocol.loop_grpc.headers import request_block
 from penstock.protocol.loop_grpc.messages import Inbox
 from penstock.protocol.loop_grpc.options import limits_of
@@ -139,14 +141,15 @@ def test_the_server(data: bytes, cuts: list[int]) -> None:
     _run(scenario)
 
 
+@pytest.mark.parametrize("new_session", [H2Session, nghttp2_session])
 @given(_conversations(MORE.map(lambda more: _literal({":status": "200"} | more))), CUTS)
-def test_the_channel(data: bytes, cuts: list[int]) -> None:
+def test_the_channel(new_session: Any, data: bytes, cuts: list[int]) -> None:
     async def read_all(call: ClientCall) -> list[bytes]:
         return [response async for response in call]
 
     async def scenario() -> None:
         limits, wire = limits_of(CHANNEL_OPTIONS), Wire()
-        wire.protocol = connection = _ClientConnection(limits.connection, lambda _: None)
+        wire.protocol = connection = ClientConnection(limits.connection, new_session, lambda _: None)
         connection.connection_made(wire)
         block = request_block("a", "/t.T/Echo", is_secure=False)
         unary, stream = (ClientCall(limits, Codec(None, None), block, None) for _ in range(2))

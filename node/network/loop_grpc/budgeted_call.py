@@ -29,6 +29,7 @@ from penstock.node.network.loop_grpc.whole_calls import CallAdmission
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.http2.session import ServerSession
 from penstock.protocol.keepalive import WINDOW_BYTES
 from penstock.protocol.loop_grpc.headers import DETAILS_KEY, Code, Request
 from penstock.protocol.loop_grpc.options import GrpcLimits
@@ -272,7 +273,7 @@ class BudgetedCall(ServedCall):
             self._arrival = None
             self._memory.unwatch(self)
 
-    def _widen(self, connection: Http2Connection, missing: int) -> None:
+    def _widen(self, connection: Http2Connection[ServerSession], missing: int) -> None:
         """Widen the window. A message that exceeds the first window must have its reservation first."""
         if self._pools or not missing or self._inbox.size <= FIRST_WINDOW_BYTES:
             super()._widen(connection, missing)

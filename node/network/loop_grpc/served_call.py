@@ -15,7 +15,7 @@ from grpc._cython import cygrpc  # type: ignore[attr-defined]  # a compiled modu
 
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.http2.connection import Http2Connection
-from penstock.protocol.http2.session import ErrorCode
+from penstock.protocol.http2.session import ErrorCode, ServerSession
 from penstock.protocol.loop_grpc.headers import (
     OK,
     RESPONSE,
@@ -47,7 +47,7 @@ class Caller(NamedTuple):
     local_port: int = 0
 
 
-class ServedCall(MessageStream):
+class ServedCall(MessageStream[ServerSession]):
     """One call, with what handlers use of grpc.aio.ServicerContext."""
 
     __slots__ = (
@@ -79,7 +79,7 @@ class ServedCall(MessageStream):
         self._trailing = b""
         self._trailing_pairs: Pairs = ()
 
-    def open(self, connection: Http2Connection, number: int, timeout_s: float | None) -> None:
+    def open(self, connection: Http2Connection[ServerSession], number: int, timeout_s: float | None) -> None:
         """Listen to the stream."""
         self._attach(connection, number)
         connection.streams[number] = self

@@ -33,7 +33,7 @@ from penstock.protocol.address import Address, unmapped
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.http2.connection import ALL_FRAMES, LINGER_S, Http2Connection
 from penstock.protocol.http2.library import nghttp2_session
-from penstock.protocol.http2.session import PING_ACK, ErrorCode
+from penstock.protocol.http2.session import PING_ACK, ErrorCode, ServerSession
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.protocol.loop_grpc.headers import (
     MALFORMED,
@@ -277,7 +277,7 @@ def _call_if_alive(method: "WeakMethod[Callable[[], None]]") -> None:
         alive()
 
 
-class _ServerConnection(Http2Connection):
+class _ServerConnection(Http2Connection[ServerSession]):
     """The connection of one client. It takes its frames in portions, as long as the loop's turn has room."""
 
     __slots__ = (
@@ -622,7 +622,7 @@ class _ServerConnection(Http2Connection):
 class _OtherRequest:
     """An HTTP request that is not a gRPC call. Its body is dropped, and then it gets an error status."""
 
-    def __init__(self, connection: Http2Connection, number: int, request: Request) -> None:
+    def __init__(self, connection: Http2Connection[ServerSession], number: int, request: Request) -> None:
         self._session, self._number, self._status = connection.session, number, request.http_status
         self._missing = request.content_length
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import grpc
 
 from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.http2.session import ServerSession
 from penstock.protocol.loop_grpc.headers import OK, RESPONSE, Code, Pairs, Request, metadata_block, status_block
 from penstock.protocol.loop_grpc.messages import PREFIX, PREFIX_BYTES
 
@@ -166,11 +167,11 @@ class WholeCalls:
         self.open: dict[WholeCall, None] = {}
         """The calls whose streams are open."""
         self._arrived: list[WholeCall] = []
-        self._unflushed: dict[Http2Connection, None] = {}
+        self._unflushed: dict[Http2Connection[ServerSession], None] = {}
         self._arrival_check: asyncio.TimerHandle | None = None
 
     def begin(
-        self, connection: Http2Connection, number: int, headers: AdmittedHeaders, timeout_s: float | None
+        self, connection: Http2Connection[ServerSession], number: int, headers: AdmittedHeaders, timeout_s: float | None
     ) -> None:
         """Listen to a new stream."""
         call = connection.streams[number] = WholeCall(self, connection, number, headers, timeout_s)
@@ -203,7 +204,7 @@ class WholeCalls:
         for take, calls in lists.items():
             take(calls)
 
-    def flush_soon(self, connection: Http2Connection) -> None:
+    def flush_soon(self, connection: Http2Connection[ServerSession]) -> None:
         """Write to a connection in the next turn: once for all its answers, and when their calls have been settled."""
         if not self._unflushed:
             connection.loop.call_soon(self._flush)

@@ -2,12 +2,10 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def spawn(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+def spawn[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Make a task that begins only when its caller waits.
 
     The program's task factory is not asked: asyncio.eager_task_factory would run it in the middle of the caller.

@@ -121,7 +121,9 @@ async def test_an_answer_that_does_not_come_holds_up_nobody_for_long(bench: Benc
 
 async def test_no_timer_ends_the_wait_for_an_answer_unless_a_batch_waits() -> None:
     bench, written = Bench(2), asyncio.Queue[bytes]()
-    writer = asyncio.create_task(bench.stream._write(SimpleNamespace(write=written.put)))
+    writer = asyncio.create_task(
+        bench.stream._write(SimpleNamespace(write=written.put), SimpleNamespace(is_behind=False))
+    )
     bench.due(bench.lanes[0])
     await written.get()
     assert bench.stream._hold is None

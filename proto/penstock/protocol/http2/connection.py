@@ -24,6 +24,7 @@ from penstock.protocol.http2.session import (
     SETTINGS,
     Events,
     NewSession,
+    Session,
 )
 
 ALL_FRAMES = (1 << 31) - 1
@@ -83,10 +84,10 @@ class StreamListener(Protocol):
         """The connection has ended."""
 
 
-class Http2Connection(asyncio.Protocol, ABC):
+class Http2Connection[S: Session = Session](asyncio.Protocol, ABC):
     """Either end of a connection."""
 
-    def __init__(self, limits: ConnectionLimits, new_session: NewSession) -> None:
+    def __init__(self, limits: ConnectionLimits, new_session: NewSession[S]) -> None:
         self.loop = asyncio.get_running_loop()
         self.limits = limits
         self._events: Events = []

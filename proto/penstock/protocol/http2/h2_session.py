@@ -6,11 +6,12 @@ data beyond a window, and streams beyond the server's limit.
 """
 
 import struct
+from contextlib import suppress
 
 from h2 import events as h2_events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
-from h2.exceptions import H2Error
+from h2.exceptions import H2Error, NoSuchStreamError
 from h2.settings import SettingCodes, Settings
 
 from penstock.protocol.http2.session import (
@@ -141,7 +142,7 @@ class H2Session:
         # h2 is already past all these frames, so nothing is sent on a stream until each event is noted.
         refused = [reset for event in events if (reset := self._on_event(event)) is not None]
         for number, code in refused:
-            if (stream := self._h2.streams.get(number)) is not None and not stream.closed:
+            with suppress(NoSuchStreamError):  # a later frame has closed it
                 self._h2.reset_stream(number, code)
         if self._unreturned_bytes > CONNECTION_WINDOW_BYTES // 2:
             self._h2.increment_flow_control_window(self._unreturned_bytes)

@@ -4,7 +4,7 @@ from functools import cache
 
 from penstock import _system
 from penstock.protocol.compiled import check_wanted
-from penstock.protocol.http2.session import Events, NewSession, Session, SessionLimits
+from penstock.protocol.http2.session import Events, NewSession, ServerSession, SessionLimits
 
 ABI_VERSION = 14
 """The version of libnghttp2's binary interface that nghttp2_abi.h describes."""
@@ -30,7 +30,7 @@ def load_nghttp2() -> str:
     raise MissingLibraryError("; ".join(problems))
 
 
-def nghttp2_session(events: Events, limits: SessionLimits, *, is_server: bool = False) -> Session:
+def nghttp2_session(events: Events, limits: SessionLimits, *, is_server: bool = False) -> ServerSession:
     """Make a session of libnghttp2. `load_nghttp2` must have succeeded."""
     from penstock.protocol.http2 import compiled_session  # noqa: PLC0415  it is optional
 

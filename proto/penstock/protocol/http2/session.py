@@ -6,16 +6,16 @@ nothing if it is closed. Nothing is sent before `output`.
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY = range(9)
 """The kinds of events, as in compiled_session.c."""
 FULL_OUTPUT_BYTES = 256 << 10
 """If `output` returns less than this, the session has nothing left to send."""
 
-Events: TypeAlias = list[tuple[int, int, Any]]
+type Events = list[tuple[int, int, Any]]
 """A session appends the kind, the stream and the value of each event."""
-SessionLimits: TypeAlias = tuple[int, int, int, int]
+type SessionLimits = tuple[int, int, int, int]
 """The bytes of a stream's window, of a frame and of a header list, and the number of streams."""
 
 
@@ -73,4 +73,17 @@ class Session(Protocol):
         """Return whether nothing is left to read or to write."""
 
 
-NewSession: TypeAlias = Callable[[Events, SessionLimits], Session]
+class ServerSession(Session, Protocol):
+    """What a server needs besides."""
+
+    def respond(self, stream: int, block: bytes, is_last: bool, /) -> None:
+        """Begin the response, once."""
+
+    def end(self, stream: int, trailers: bytes = ..., /) -> None:
+        """End the stream after its data, with these trailers."""
+
+    def announce_goaway(self) -> None:
+        """Tell the client to open no more streams. Those that are on their way are still taken."""
+
+
+type NewSession[S: Session = Session] = Callable[[Events, SessionLimits], S]

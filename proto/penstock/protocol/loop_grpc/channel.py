@@ -290,6 +290,14 @@ class LoopChannel:
 
     # ---- the end
 
+    def disconnect(self) -> None:
+        """Drop the connections and the attempt to connect that no call needs. The next call connects again."""
+        if self._connecting is not None and not self._waiting:
+            self._connecting.cancel()
+        for connection in list(self._connections):
+            if not connection.streams:
+                connection.abort(CLOSED)
+
     async def close(self, grace: float | None = None) -> None:
         """Begin no more calls, and cancel those that have not ended after `grace` seconds. None: at once."""
         self._enter(State.SHUTDOWN)

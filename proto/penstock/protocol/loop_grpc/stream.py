@@ -12,6 +12,7 @@ from collections.abc import Awaitable
 import grpc
 
 from penstock.protocol.http2.connection import Http2Connection
+from penstock.protocol.http2.session import Session
 from penstock.protocol.loop_grpc.headers import CallError, Code
 from penstock.protocol.loop_grpc.messages import PREFIX, PREFIX_BYTES, Inbox, decompress
 from penstock.protocol.loop_grpc.options import GrpcLimits
@@ -24,7 +25,7 @@ LOOP_DECOMPRESS_BYTES = 256 << 10
 """A server decompresses larger messages in a thread."""
 
 
-class MessageStream(ABC):
+class MessageStream[S: Session = Session](ABC):
     """The HTTP/2 stream of one call, which reads and writes whole gRPC messages."""
 
     __slots__ = (
@@ -45,7 +46,7 @@ class MessageStream(ABC):
 
     def __init__(self, limits: GrpcLimits) -> None:
         self._limits = limits
-        self._connection: Http2Connection | None = None
+        self._connection: Http2Connection[S] | None = None
         """The stream's connection, or None before it is open and after it has closed."""
         self._number = 0
         self._inbox = Inbox(limits.receive_bytes)
@@ -67,7 +68,7 @@ class MessageStream(ABC):
     def _overflow_code(self) -> grpc.StatusCode:
         """Return the status for a call whose connection holds too much."""
 
-    def _attach(self, connection: Http2Connection, number: int) -> None:
+    def _attach(self, connection: Http2Connection[S], number: int) -> None:
         self._connection, self._number = connection, number
 
     def _detach(self) -> None:
@@ -140,7 +141,7 @@ class MessageStream(ABC):
             self._widen(connection, inbox.missing if inbox.missing > 0 else 0)
         return message
 
-    def _widen(self, connection: Http2Connection, missing: int) -> None:
+    def _widen(self, connection: Http2Connection[S], missing: int) -> None:
         """Widen the window for a message's missing bytes plus read-ahead, if it is too small or half used."""
         allowed_bytes = connection.session.window(self._number) + self._inbox.unread_bytes
         if allowed_bytes < missing or allowed_bytes * 2 < self._ahead:
@@ -182,7 +183,7 @@ class MessageStream(ABC):
 
     # ---- writing
 
-    def _submit(self, connection: Http2Connection, message: bytes) -> bool:
+    def _submit(self, connection: Http2Connection[S], message: bytes) -> bool:
         """Hand a message to the session, which must hold no other of this stream. False: that fails the call."""
         if len(message) > self._limits.send_bytes:
             text = f"Sent message larger than max ({len(message)} vs. {self._limits.send_bytes})"
