@@ -151,7 +151,7 @@ def test_the_channel(new_session: Any, data: bytes, cuts: list[int]) -> None:
         limits, wire = limits_of(CHANNEL_OPTIONS), Wire()
         wire.protocol = connection = ClientConnection(limits.connection, new_session, lambda _: None)
         connection.connection_made(wire)
-        block = request_block("a", "/t.T/Echo", is_secure=False)
+        block = request_block("a", "/t.T/Echo", "fuzz", is_secure=False)
         unary, stream = (ClientCall(limits, Codec(None, None), block, None) for _ in range(2))
         unary.send_only(bytes(100_000))
         for call in (unary, stream):
