@@ -23,6 +23,7 @@ from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.network.channels import dial
 from penstock.v1.cluster_service_pb2 import GetMetadataRequest
 from penstock.v1.cluster_service_pb2_grpc import ClusterServiceStub
+from tests.waiting import until
 
 BOOTSTRAP = sys.argv[1]
 NODE = BOOTSTRAP.split(",")[0]
@@ -290,9 +291,9 @@ def without_threads() -> None:
     asyncio.run(main())
 
 
-def sockets() -> set[int]:
-    """Return the inodes of this process's connections."""
-    return {os.fstat(one.fd).st_ino for one in psutil.Process().net_connections() if one.status == "ESTABLISHED"}
+def sockets() -> set[tuple[str, int]]:
+    """Return the local addresses of this process's connections."""
+    return {one.laddr for one in psutil.Process().net_connections() if one.status == "ESTABLISHED"}
 
 
 def holding_no_connection() -> None:
@@ -315,7 +316,8 @@ def closing_the_parents_consumer() -> None:
             if (pid := os.fork()) == 0:
                 signal.alarm(30)
                 sys.exit()
-            os.waitpid(pid, 0)  # noqa: ASYNC222 - only the child's loop runs
+            await until(lambda: psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
+            say(f"status {os.waitpid(pid, 0)[1]}")  # noqa: ASYNC222 - it has ended
             await consumer.commit()
             say(f"{consumer.group_member == member} {before <= sockets()}")
 

@@ -87,7 +87,7 @@ def children_send() -> None:
 def heartbeats_go_on() -> None:
     with blocking.Consumer(BOOTSTRAP, topics="orders", group=HOST) as consumer:
         next(iter(consumer))
-        watchdog = consumer._inner._runtime.group._watchdog
+        watchdog = consumer._runtime.group._watchdog
         while not watchdog._beat.address:
             consumer.poll(0.05)
         watchdog.alive(replace(watchdog._beat, interval_ms=50))

@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import os
-import time
 from dataclasses import replace
 from functools import partial
 
@@ -26,7 +24,12 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster):
-    return start_cluster(**CALM, client_ping_timeout_ms=2_000)
+    return start_cluster(**CALM)
+
+
+@pytest.fixture(scope="module")
+def impatient(start_cluster):
+    return start_cluster(1, **CALM, client_ping_timeout_ms=2_000)
 
 
 def dial_with(library, *arguments):
@@ -39,13 +42,13 @@ def connections():
 
 
 @pytest.mark.parametrize("library", OF_LOOP_CHANNELS)
-async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_nothing(cluster, library):
-    boot, heard, others = cluster.bootstrap, Heard(), connections()
+async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_nothing(impatient, library):
+    boot, heard, others = impatient.bootstrap, Heard(), connections()
     with http2_by(library):
         name = await topic(boot, 1, records=2)
         async with (
             Consumer(boot, group=new_group(), topics=name, listener=heard) as member,
-            Consumer(boot, queue=new_name("queue"), topics=name, start="earliest") as worker,
+            Consumer(boot, queue=new_name("queue"), topics=name, start="earliest", lease_ms=600_000) as worker,
             Producer(boot, idempotence=False) as producer,
             Admin(boot) as admin,
         ):
@@ -54,10 +57,7 @@ async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_noth
             job = await anext(worker)
             assert (await read(member, 1))[0].offset == 0
             before, events, own = member.group_member, list(heard.events), connections() - others
-            began_s = time.monotonic()
-            wait_until(
-                lambda: not own & connections() and time.monotonic() - began_s > float(os.environ.get("BLOCK", "0"))
-            )
+            wait_until(lambda: not own & connections())
             # Both would have an unknown outcome if they were written to the connections that are closed.
             sending, creating = producer.send_and_wait(name, b"3"), admin.create_topic(new_name("topic"))
             assert (await asyncio.gather(sending, creating))[0].offset == 3
@@ -65,7 +65,9 @@ async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_noth
             await member.commit()
             assert (member.group_member, heard.events) == (before, events)
             jobs = [job, *[await anext(worker) for _ in range(3)]]
-            assert [(one.offset, one.delivery_count) for one in jobs] == [(offset, 1) for offset in range(4)]
+            assert [(one.offset, one.deliveries) for one in jobs] == [(offset, 1) for offset in range(4)]
+            worker.done(jobs)
+            await worker.commit()
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +82,7 @@ def test_heartbeats_go_on_while_a_greenlet_does_not_yield(with_orders, host):
 
 
 def test_a_child_that_closes_its_parents_consumer_leaves_it_in_its_group(with_orders):
-    assert run("forking_program", with_orders, "closing_the_parents_consumer") == ["True True"]
+    assert run("forking_program", with_orders, "closing_the_parents_consumer") == ["status 0", "True True"]
 
 
 @pytest.mark.own_cluster
