@@ -1,6 +1,7 @@
 """The state that every kind of client has while it is open: connections, metadata, and a way to call any broker."""
 
 import asyncio
+import os
 from collections.abc import Mapping, Sequence
 
 import grpc
@@ -63,7 +64,7 @@ class ClientSession:
         """
         addresses, credentials = resolve_settings(bootstrap, credentials, address_map, dependencies.environment)
         forks.opened(self)
-        self.loop = asyncio.get_running_loop()
+        self.loop, self._pid = asyncio.get_running_loop(), os.getpid()
         if clock.may_be_frozen():
             clock.keep_running(self.loop)
         self.restarts = TaskRestarter()
@@ -86,8 +87,8 @@ class ClientSession:
 
     @property
     def is_orphaned(self) -> bool:
-        """Whether the caller runs in another event loop, and the client's own has stopped. So it cannot be closed."""
-        return not self.loop.is_running() and asyncio.get_running_loop() is not self.loop
+        """Whether the client cannot be closed: it is a parent's, or its event loop has stopped and another calls."""
+        return self._pid != os.getpid() or (not self.loop.is_running() and asyncio.get_running_loop() is not self.loop)
 
     def check_loop(self, client: str) -> None:
         """Raise ClientClosedError in another event loop than the client's own. `client` is what the error calls it."""

@@ -307,17 +307,17 @@ def holding_no_connection() -> None:
 
 
 def closing_the_parents_consumer() -> None:
-    """The child leaves the blocks that it has inherited, as with sys.exit, and runs their loop to its end."""
+    """One child closes it in a loop of its own. Another leaves the blocks that it has inherited, in their loop."""
 
     async def main() -> None:
         async with penstock.client.Consumer(BOOTSTRAP, topics="orders", group="g") as consumer:
             await anext(consumer)
             member, before = consumer.group_member, sockets()
+            forked(lambda: asyncio.run(consumer.close()))
             if (pid := os.fork()) == 0:
-                signal.alarm(30)
+                signal.alarm(1)  # asyncio cannot wake the tasks of an inherited loop, so that may never end
                 sys.exit()
             await until(lambda: psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
-            say(f"status {os.waitpid(pid, 0)[1]}")  # noqa: ASYNC222 - it has ended
             await consumer.commit()
             say(f"{consumer.group_member == member} {before <= sockets()}")
 

@@ -82,7 +82,7 @@ def test_heartbeats_go_on_while_a_greenlet_does_not_yield(with_orders, host):
 
 
 def test_a_child_that_closes_its_parents_consumer_leaves_it_in_its_group(with_orders):
-    assert run("forking_program", with_orders, "closing_the_parents_consumer") == ["status 0", "True True"]
+    assert run("forking_program", with_orders, "closing_the_parents_consumer") == ["True True"]
 
 
 @pytest.mark.own_cluster
