@@ -247,9 +247,8 @@ class LoopChannel:
             except (OSError, UnicodeError) as error:
                 if self._targets:
                     return self._targets
-                raise ConnectError(
-                    f"DNS resolution failed for {self._first_hop}: {str(error) or 'timed out'}"
-                ) from error
+                why = getattr(error, "strerror", None) or str(error) or "timed out"
+                raise ConnectError(f"DNS resolution failed for {self._first_hop}: {why}") from error
             self._resolved_s = loop.time()
         return self._targets
 
