@@ -29,7 +29,7 @@ OTHERS = ClientTlsSummary("the credentials", "the client's certificate", "")
 NAME_THE_CA = "Name the CA that signed its certificate: PENSTOCK_TLS_CA=FILE, --tls-ca FILE, or credentials=tls(FILE)"
 _CLOSES = "it closes the connection after the handshake of TLS. Probably"
 """The symptom of a refused client. A proxy whose brokers are down shows it too."""
-_CLOSED = re.compile(r"socket closed|reset by peer|broken pipe|rules of HTTP/2", re.IGNORECASE)
+_CLOSED = re.compile(r"socket closed|reset by peer|broken pipe|is not HTTP/2", re.IGNORECASE)
 _UNLOADED = re.compile(r"security handshaker|empty address list", re.IGNORECASE)
 _TLS = re.compile(
     r"handshake failed|verification check failed|security handshaker|peer name|empty address list", re.IGNORECASE

@@ -46,6 +46,7 @@ BACKOFF_JITTER = 0.2
 LAST_STREAM = (1 << 31) - 1
 """The highest stream id of HTTP/2. Further calls get a new connection."""
 CLOSED = "Channel is closed."
+HTTP_1 = b"HTTP/1."
 
 
 class ConnectError(Exception):
@@ -355,6 +356,7 @@ class ClientConnection(Http2Connection):
         self._retire = retire
         self._read_at_s = real_monotonic_s()  # the loop's own clock may stand still while it is blocked
         self._is_in_doubt = False  # from a read that came late until the answer to a ping
+        self._first_bytes = b""
         self.settled = asyncio.Event()
         """Set when the server's SETTINGS have arrived, or the connection has ended."""
         self.refusal = ""
@@ -367,11 +369,21 @@ class ClientConnection(Http2Connection):
 
     def data_received(self, data: bytes) -> None:
         """See Http2Connection."""
+        if not self.settled.is_set():
+            self._check_greeting(data)
         if self.is_open and self.is_behind and not self._is_in_doubt:
             self._is_in_doubt = True  # the end may wait behind this data
             self.session.ping()
         self._read_at_s = real_monotonic_s()
         super().data_received(data)
+
+    def _check_greeting(self, data: bytes) -> None:
+        """Name another protocol, of which an HTTP/2 library would only report a malformed frame."""
+        self._first_bytes = (self._first_bytes + data)[: len(HTTP_1)]
+        if self._first_bytes == HTTP_1:
+            self.abort("it answers in HTTP/1, so this is not a port for gRPC")
+        elif not (self._first_bytes.startswith(b"\0") or HTTP_1.startswith(self._first_bytes)):  # SETTINGS are short
+            self.abort("its answer is not HTTP/2")
 
     def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
         """Ignore the response to a call that has already ended."""

@@ -175,13 +175,24 @@ async def test_a_server_that_answers_no_ping_is_given_up(library: str) -> None:
         assert channel.get_state() is State.IDLE
 
 
-@pytest.mark.parametrize("greeting", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
+@pytest.mark.parametrize(
+    ("greeting", "why"),
+    [
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "it answers in HTTP/1, so this is not a port for gRPC"),
+        (b"\x15\x03\x03\0\x02\x02\x46", "its answer is not HTTP/2"),  # an alert of TLS
+    ],
+)
 @libraries
-async def test_a_server_that_does_not_greet_is_not_connected(
-    library: str, greeting: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(module, "GREETING_S", 0.05)
+async def test_a_server_of_another_protocol_is_named(library: str, greeting: bytes, why: str) -> None:
     async with answering(greeting, b"", library) as channel:
+        call = channel.unary_unary("/t.T/Echo")(b"")
+        assert (await call.code(), plain_reason(await call.details())) == (Code.UNAVAILABLE, why)
+
+
+@libraries
+async def test_a_server_that_does_not_greet_is_not_connected(library: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "GREETING_S", 0.05)
+    async with answering(b"", b"", library) as channel:
         assert await code_of(channel.unary_unary("/t.T/Echo")(b"")) is Code.UNAVAILABLE
         assert channel.get_state() is State.TRANSIENT_FAILURE
 
