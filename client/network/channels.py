@@ -179,7 +179,7 @@ async def _in_thread[T](function: Callable[[], T]) -> T:
 
     try:
         _thread.start_new_thread(run, ())
-    except RuntimeError:  # Python starts no thread while it exits, and a producer may still have to connect
+    except RuntimeError:  # the process gets no further thread, and a producer may still have to connect
         run()
     return await asyncio.wrap_future(outcome)
 
