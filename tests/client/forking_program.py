@@ -23,6 +23,7 @@ from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.network.channels import dial
 from penstock.v1.cluster_service_pb2 import GetMetadataRequest
 from penstock.v1.cluster_service_pb2_grpc import ClusterServiceStub
+from tests.waiting import until
 
 BOOTSTRAP = sys.argv[1]
 NODE = BOOTSTRAP.split(",")[0]
@@ -290,9 +291,9 @@ def without_threads() -> None:
     asyncio.run(main())
 
 
-def sockets() -> set[int]:
-    """Return the inodes of this process's connections."""
-    return {os.fstat(one.fd).st_ino for one in psutil.Process().net_connections() if one.status == "ESTABLISHED"}
+def sockets() -> set[tuple[str, int]]:
+    """Return the local addresses of this process's connections."""
+    return {one.laddr for one in psutil.Process().net_connections() if one.status == "ESTABLISHED"}
 
 
 def holding_no_connection() -> None:
@@ -306,16 +307,17 @@ def holding_no_connection() -> None:
 
 
 def closing_the_parents_consumer() -> None:
-    """The child leaves the blocks that it has inherited, as with sys.exit, and runs their loop to its end."""
+    """One child closes it in a loop of its own. Another leaves the blocks that it has inherited, in their loop."""
 
     async def main() -> None:
         async with penstock.client.Consumer(BOOTSTRAP, topics="orders", group="g") as consumer:
             await anext(consumer)
             member, before = consumer.group_member, sockets()
+            forked(lambda: asyncio.run(consumer.close()))
             if (pid := os.fork()) == 0:
-                signal.alarm(30)
+                signal.alarm(1)  # asyncio cannot wake the tasks of an inherited loop, so that may never end
                 sys.exit()
-            os.waitpid(pid, 0)  # noqa: ASYNC222 - only the child's loop runs
+            await until(lambda: psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
             await consumer.commit()
             say(f"{consumer.group_member == member} {before <= sockets()}")
 
