@@ -17,7 +17,7 @@ from benchmarks.result import Load
 from benchmarks.system import UnavailableError
 from penstock.client.bench.histogram import LatencyHistogram
 
-GO_VERSION = "1.26"
+GO_VERSION = "1.27"
 """The oldest version that the programs' go.mod accept."""
 HERE = Path(__file__).parent
 CACHE = HERE / ".cache"

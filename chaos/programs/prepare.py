@@ -77,7 +77,8 @@ def _build_go(sources: Path, target: Path) -> None:
 def _build_java(sources: Path, target: Path) -> None:
     goal = ["dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={target / 'jars'}"]
     _run(["mvn", "--batch-mode", "--quiet", "--file", str(sources / "pom.xml"), *goal])
-    _run(["javac", "-cp", f"{target}/jars/*", "-d", str(target / "classes"), str(sources / "KafkaProgram.java")])
+    paths = ["-cp", f"{target}/jars/*", "-d", str(target / "classes")]
+    _run(["javac", "--release", "25", *paths, str(sources / "KafkaProgram.java")])
 
 
 def _run(arguments: Sequence[str]) -> None:

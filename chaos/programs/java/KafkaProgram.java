@@ -1,5 +1,3 @@
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.*;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -12,6 +10,8 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.serialization.*;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 /** Kafka's own client as a program of the chaos suite. penstock.chaos.programs describes its input and its output. */
 public final class KafkaProgram {
@@ -34,7 +34,7 @@ public final class KafkaProgram {
         orders.setDaemon(true);
         orders.start();
         try {
-            if (plan.path("job").asText().equals("send")) send(); else new Member().run();
+            if (plan.path("job").asString().equals("send")) send(); else new Member().run();
         } catch (Exception error) {
             say(told(error, "fatal", true));
         }
@@ -45,7 +45,7 @@ public final class KafkaProgram {
         try (var lines = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8))) {
             for (String line; (line = lines.readLine()) != null; ) {
                 JsonNode order = JSON.readTree(line);
-                switch (order.get("order").asText()) {
+                switch (order.get("order").asString()) {
                     case "leave" -> leaving = true;
                     case "hurry" -> pace = 0;
                     case "send" -> records.add(order);
@@ -94,7 +94,7 @@ public final class KafkaProgram {
 
     static Map<String, Object> settings(Object... own) {
         Map<String, Object> settings = line(own);
-        settings.put("bootstrap.servers", plan.get("bootstrap").asText());
+        settings.put("bootstrap.servers", plan.get("bootstrap").asString());
         settings.put("client.id", "chaos-" + ProcessHandle.current().pid());
         return settings;
     }
@@ -117,7 +117,7 @@ public final class KafkaProgram {
                 if (order == null) continue;
                 long value = order.get("value").asLong();
                 byte[] text = Long.toString(value).getBytes(StandardCharsets.US_ASCII);
-                var record = new ProducerRecord<byte[], byte[]>(order.get("topic").asText(), order.get("partition").asInt(), null, text);
+                var record = new ProducerRecord<byte[], byte[]>(order.get("topic").asString(), order.get("partition").asInt(), null, text);
                 producer.send(record, (written, error) ->
                     say(error == null ? line("sent", value, "offset", written.offset()) : told(error, "sent", value)));
             }
@@ -126,9 +126,9 @@ public final class KafkaProgram {
 
     /** A member of a group. It commits by calls, or copies its records in transactions. */
     static final class Member implements ConsumerRebalanceListener {
-        final String group = plan.get("group").asText();
+        final String group = plan.get("group").asString();
         final Map<TopicPartition, Long> positions = new HashMap<>(), committed = new HashMap<>();
-        final boolean moves = plan.get("commits").asText().equals("transactions");
+        final boolean moves = plan.get("commits").asString().equals("transactions");
         KafkaConsumer<byte[], byte[]> consumer;
         double began = now();
         boolean unasked;
@@ -140,7 +140,7 @@ public final class KafkaProgram {
             if (moves) joined.put("moves_to", plan.get("moves_to"));
             say(joined);
             List<String> topics = new ArrayList<>();
-            plan.get("topics").forEach(one -> topics.add(one.asText()));
+            plan.get("topics").forEach(one -> topics.add(one.asString()));
             consumer = new KafkaConsumer<>(consuming(), new ByteArrayDeserializer(), new ByteArrayDeserializer());
             consumer.subscribe(topics, this);
             try {
@@ -155,12 +155,12 @@ public final class KafkaProgram {
         Map<String, Object> consuming() {
             Map<String, Object> settings = settings("group.id", group, "auto.offset.reset", "earliest",
                 "enable.auto.commit", false, "isolation.level", "read_committed", "max.poll.records", plan.get("most_records").asInt());
-            plan.path("kafka").properties().forEach(one -> settings.put(one.getKey(), ASSIGNORS.getOrDefault(one.getValue().asText(), one.getValue().asText())));
+            plan.path("kafka").properties().forEach(one -> settings.put(one.getKey(), ASSIGNORS.getOrDefault(one.getValue().asString(), one.getValue().asString())));
             if (!settings.containsKey("group.protocol")) {
                 settings.put("session.timeout.ms", plan.get("session_timeout_ms").asInt());
                 settings.put("heartbeat.interval.ms", 500);
             }
-            if (!plan.get("instance_id").isNull()) settings.put("group.instance.id", plan.get("instance_id").asText());
+            if (!plan.get("instance_id").isNull()) settings.put("group.instance.id", plan.get("instance_id").asString());
             return settings;
         }
 
@@ -229,7 +229,7 @@ public final class KafkaProgram {
         // Transactions
 
         void move() throws InterruptedException {
-            var producer = producer("transactional.id", plan.get("transactional_id").asText(), "linger.ms", 0);
+            var producer = producer("transactional.id", plan.get("transactional_id").asString(), "linger.ms", 0);
             repeat(producer::initTransactions);
             while (!leaving) {
                 Map<TopicPartition, Long> starts = new HashMap<>();
@@ -240,7 +240,7 @@ public final class KafkaProgram {
                 int number = beginCommit(offsets);
                 try {
                     producer.beginTransaction();
-                    for (var record : records) producer.send(new ProducerRecord<>(plan.get("moves_to").asText(), record.value()));
+                    for (var record : records) producer.send(new ProducerRecord<>(plan.get("moves_to").asString(), record.value()));
                     handle();
                     repeat(() -> producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata()));
                     repeat(producer::commitTransaction);

@@ -27,7 +27,7 @@ from tests.suites.results import Result
 HERE = Path(__file__).parent
 JVM = ("-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData")
 COPY_JARS = (
-    "mvn", "--batch-mode", "--quiet", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies",
+    "mvn", "--batch-mode", "--quiet", "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies",
     "-DincludeScope=runtime",
 )  # fmt: skip
 WAIT_TIMEOUT_S = 240.0

@@ -60,7 +60,7 @@ def node(name: str) -> Program:
 def java() -> Program:
     """Return the example in Java. Raises UnavailableError."""
     goals = "compile", "dependency:build-classpath", "-Dmdep.outputFile=target/classpath"
-    _build("java", "`apt-get install maven` has it", "mvn", "--quiet", *goals)
+    _build("java", "https://maven.apache.org has it", "mvn", "--quiet", *goals)
     path = (CLIENTS / "java" / "target" / "classpath").read_text()
     return Program(["java", "-XX:TieredStopAtLevel=1", "-cp", f"target/classes:{path}", "Orders"], CLIENTS / "java")
 

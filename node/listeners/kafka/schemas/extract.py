@@ -24,7 +24,7 @@ VERSION = "4.3.1"
 SHA256 = "52501b7b47510c66f898871adaf6d2968ab7246561d44ced43643a8a587f0b36"
 FETCH_TIMEOUT_S = 600
 HEAD = f"# Generated from kafka-clients {VERSION} by `make kafka-layouts`: do not edit. layouts.py explains the form.\n"
-_COPY = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy"
+_COPY = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy"
 
 
 class ExtractionError(Exception):
