@@ -6,12 +6,14 @@ With PENSTOCK_REQUIRE_COMPILED=1, the build fails if one of them cannot be built
 
 import os
 import platform
+import re
 import runpy
 import sysconfig
 import tempfile
 from pathlib import Path
 
 from setuptools import Extension, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
@@ -42,6 +44,26 @@ class BuildWithCommit(build_py):
             note_commit(self.build_lib)
 
 
+class BuildForAllPythons(build_ext):
+    """Compiles the modules as C23, and gives them names that each Python from STABLE_ABI on imports."""
+
+    def build_extension(self, ext: Extension) -> None:
+        """Compile a module."""
+        ext.extra_compile_args = ["-std=c23"]
+        super().build_extension(ext)
+
+    def get_ext_filename(self, fullname: str) -> str:
+        """Leave out the platform, which Python 3.15 adds after `.abi3`: 3.14 does not find such a file."""
+        return re.sub(r"\.abi3-[^.]+\.so$", ".abi3.so", super().get_ext_filename(fullname))
+
+    def copy_extensions_to_source(self) -> None:
+        """Also delete a checkout's modules that are named with the platform. Python 3.15 would prefer them."""
+        super().copy_extensions_to_source()
+        for source in (Path(ext.sources[0]) for ext in self.extensions):
+            for module in source.parent.glob(f"{source.stem}.abi3-*.so"):
+                module.unlink()
+
+
 class SourcesWithCommit(sdist):
     """For sdists, which have no repository."""
 
@@ -56,7 +78,7 @@ def is_set(variable: str) -> bool:
     return os.environ.get(variable, "") not in ("", "0")
 
 
-commands = {"build_py": BuildWithCommit, "sdist": SourcesWithCommit}
+commands = {"build_ext": BuildForAllPythons, "build_py": BuildWithCommit, "sdist": SourcesWithCommit}
 required = is_set("PENSTOCK_REQUIRE_COMPILED")
 pure = (
     is_set("PENSTOCK_PURE")

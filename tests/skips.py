@@ -5,7 +5,6 @@ must not turn green because a tool is gone: .ci/tools installs them, and LISTED 
 """
 
 import os
-import sys
 from collections.abc import Generator
 from dataclasses import dataclass
 from typing import TypeVar
@@ -34,9 +33,8 @@ NEEDS_ROOT = "only root can mount a file system, or load a loop device"
 LISTED = (
     Skip("client/test_uwsgi.py", "pip install uwsgi", "uWSGI has no wheel, and takes a minute to compile"),
     Skip("client/backup/locations/test_folder_owner.py", "needs root", "only root can give files away", not IS_ROOT),
-    Skip("client/test_start.py", "starts no thread", "Python 3.12 cannot do it", sys.version_info[:2] == (3, 12)),
     Skip("deploy/test_container.py", "systemd-analyze is not installed", "it needs a system with systemd"),
-    Skip("deploy/test_stable_abi.py", "two versions of Python", "a runner has only one Python"),
+    Skip("deploy/test_packaging.py", "two versions of Python", "a runner has only one Python"),
     Skip("node/services/rpc/test_server.py", "has no List", "the locked version of grpcio lacks this call"),
     Skip("simulation/kernel/test_rpc_contract.py", "on a busy machine", "the simulated half of this case runs"),
     Skip("storage/test_checkpoints.py", "preadv2", "the build of Python decides this"),

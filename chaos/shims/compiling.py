@@ -18,7 +18,7 @@ def compile_shim(source: Path, folder: Path) -> Path:
     if compiler is None:
         raise ShimError(f"there is no C compiler ({', '.join(COMPILERS)}) to build {source.name} with")
     target = folder / f"{source.stem}.so"
-    command = [compiler, "-shared", "-fPIC", "-O2", "-o", str(target), str(source), "-ldl"]
+    command = [compiler, "-std=c23", "-shared", "-fPIC", "-O2", "-o", str(target), str(source), "-ldl"]
     try:
         subprocess.run(command, check=True, capture_output=True, text=True, timeout=TIMEOUT_S)  # noqa: S603  ours
     except subprocess.CalledProcessError as error:

@@ -15,6 +15,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from penstock import __version__
+from tests import pythons
 from tests.ports import base_port
 
 pytestmark = pytest.mark.long
@@ -101,7 +102,7 @@ def test_a_wheel_built_from_the_sdist_is_the_same(tree: Path, wheel: Path, tmp_p
     (tmp_path / "sdist").mkdir()
     (tmp_path / "wheel").mkdir()
     with tarfile.open(build(tree, "sdist", tmp_path / "sdist")) as archive:
-        archive.extractall(tmp_path / "source", **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+        archive.extractall(tmp_path / "source", filter="data")
     (source,) = (tmp_path / "source").iterdir()
     assert (source / CHECK).is_file()
     again = build(source, "wheel", tmp_path / "wheel")
@@ -125,9 +126,33 @@ def test_the_wheel_knows_its_commit(wheel: Path, tmp_path: Path) -> None:
 
 @needs_compiler
 def test_one_wheel_has_the_compiled_code_for_all_pythons(wheel: Path) -> None:
-    assert "-cp311-abi3-" in wheel.name
+    assert "-cp314-abi3-" in wheel.name
     written = {Path(name).stem for name in contents(wheel) if name.endswith(".c") and "/compiled_" in name}
-    assert {Path(name).name.partition(".")[0] for name in compiled(wheel)} == written
+    assert {Path(name).name for name in compiled(wheel)} == {f"{name}.abi3.so" for name in written}
+
+
+@needs_compiler
+def test_another_python_imports_the_wheels_modules(wheel: Path, tmp_path: Path) -> None:
+    others = [python for minor, python in pythons.interpreters().items() if minor != sys.version_info.minor]
+    if not others:
+        pytest.skip("it needs two versions of Python")
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(tmp_path)
+    modules = [tmp_path / name for name in compiled(wheel)]
+    # Without their packages, whose dependencies the other Python lacks.
+    code = f"import sys; sys.path += {[str(module.parent) for module in modules]}; import "
+    code += ", ".join(module.name.partition(".")[0] for module in modules)
+    for python in others:
+        subprocess.run([python, "-I", "-c", code], check=True, timeout=280)
+
+
+@needs_compiler
+def test_a_build_in_a_checkout_leaves_no_module_that_hides_its_own(tree: Path, tmp_path: Path) -> None:
+    copy = shutil.copytree(tree, tmp_path / "tree", symlinks=True)
+    (copy / "client/compiled_signals.abi3-x86_64-linux-gnu.so").touch()
+    command = [sys.executable, "setup.py", "build_ext", "--inplace"]
+    subprocess.run(command, cwd=copy, env=os.environ | {"CFLAGS": "-O0"}, check=True, capture_output=True, timeout=280)
+    assert [module.name for module in copy.glob("client/compiled_signals.*.so")] == ["compiled_signals.abi3.so"]
 
 
 def test_a_wheel_without_compiled_code_has_all_the_rest(tree: Path, wheel: Path, tmp_path: Path) -> None:
