@@ -20,11 +20,14 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-24.04]
-        python: ["3.11", "3.14"] # the oldest that is supported, and that of the image
+        python: ["3.15"]
         part: [first, 1/3, 2/3, 3/3]
         include:
+          - os: ubuntu-24.04
+            python: "3.14" # the oldest that is supported
+            part: first
           - os: macos-15
-            python: "3.11"
+            python: "3.15"
             part: first
     runs-on: ${{ matrix.os }}
     timeout-minutes: 40
@@ -33,15 +36,9 @@ jobs:
         with:
           fetch-depth: 0 # the tests of upgrades take released versions from the history
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: ./.github/actions/toolchains
         with:
-          python-version: ${{ matrix.python }}
-      - uses: actions/setup-go@v6 # builds Toxiproxy, and Kafka's clients in Go
-        with:
-          go-version: stable
-          cache: false
-      - uses: mamba-org/setup-micromamba@v2 # installs the programs of .ci/tools
-        if: runner.os == 'Linux'
+          python: ${{ matrix.python }}
       - name: Run as root, which the tests with disks of their own need
         if: runner.os == 'Linux'
         run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.part }}
@@ -57,23 +54,3 @@ jobs:
             .simulation/found/
           include-hidden-files: true
           if-no-files-found: ignore
-
-  # The README's commands. `make check` would first compile protoc: the pinned grpcio-tools has no wheel for this Python.
-  newest-python:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-          persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.15"
-      - uses: actions/setup-go@v6
-        with:
-          go-version: stable
-          cache: false
-      - name: Allow user namespaces, for the chaos suite's machines
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: make demo test

@@ -18,14 +18,7 @@ jobs:
         with:
           fetch-depth: 0 # the tests of upgrades take released versions from the history
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      - uses: actions/setup-go@v6
-        with:
-          go-version: stable
-          cache: false
-      - uses: mamba-org/setup-micromamba@v2 # installs the programs of .ci/tools
+      - uses: ./.github/actions/toolchains
       - name: Run as root, which the tests with disks of their own need
         run: sudo --preserve-env env "PATH=$PATH" .ci/nightly tests
 
@@ -36,9 +29,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
+      - uses: ./.github/actions/toolchains
       - run: sudo apt-get update && sudo apt-get install --yes libnghttp2-14
       - run: .ci/nightly worlds
       - name: Keep the plans that failed, for `make replay` and `make keep`
@@ -56,13 +47,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      - uses: actions/setup-go@v6
-        with:
-          go-version: stable
-          cache: false
+      - uses: ./.github/actions/toolchains
       - run: make chaos SCENARIO=mirror,mirror-failover SEED=${{ github.run_number }}
       - name: Keep the runs, for `penstock-chaos check` and their reports
         if: failure()

@@ -1,6 +1,6 @@
 # docker build --tag penstock --file deploy/docker/Dockerfile .
 # This one has a C compiler.
-FROM python:3.14-trixie AS build
+FROM python:3.15-trixie AS build
 WORKDIR /source
 COPY . .
 ENV PENSTOCK_REQUIRE_COMPILED=1
@@ -9,7 +9,7 @@ ENV PENSTOCK_REQUIRE_COMPILED=1
 RUN python -m venv --without-pip /opt/penstock \
     && pip --python /opt/penstock install --no-cache-dir '.[node,kafka,s3]'
 
-FROM python:3.14-slim-trixie
+FROM python:3.15-slim-trixie
 # Nodes load nghttp2 for HTTP/2. Debian keeps only the newest version of a package, so none is named.
 # hadolint ignore=DL3008
 RUN apt-get update \
