@@ -2,7 +2,7 @@
 
 Holds each open producer, so none is garbage collected with its records. A forked process holds none of its parent's.
 A consumer's automatic commits wait for these producers too, since a process that is killed runs nothing at its end.
-Never commits a transaction. Starts no thread while the interpreter exits: Python 3.12 refuses that.
+Never commits a transaction.
 
 | how the process ends | what runs |
 | --- | --- |
@@ -270,23 +270,10 @@ def _watch_hosts() -> None:
         if util.is_exiting():
             _child_ends()
         else:
-            _watch_skipping(util.Finalize(None, _child_returns, exitpriority=-sys.maxsize))
-
-
-def _watch_skipping(finalizer: Any) -> None:
-    """Close the producers of a multiprocessing child even if its finalizer is skipped.
-
-    The child first waits for its queues and children, and skips the finalizer if a signal handler raises meanwhile.
-    """
-
-    def before_threads() -> None:
-        if sys.modules["multiprocessing.util"].is_exiting() and finalizer.still_active():
-            _child_ends()
-
-    atexit.register(flush_all)  # in a child, newer Pythons run it before that wait, older ones never
-    # Older Pythons call `before_threads` after that wait. Newer ones may refuse it, as they join the threads already.
-    with suppress(RuntimeError):
-        threading._register_atexit(before_threads)  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
+            util.Finalize(None, close_all, exitpriority=-sys.maxsize)
+            # The child first waits for its queues and children, and skips the finalizer if a signal handler raises
+            # meanwhile. This runs before that wait.
+            atexit.register(flush_all)
 
 
 def _close_before_signal(number: int, /) -> None:
@@ -314,21 +301,9 @@ def _close_before_signal(number: int, /) -> None:
         _close_and_die(number, UVICORN_S)
 
 
-def _child_returns() -> None:
-    """Called when the child's function has returned. Wait for its non-daemon threads, since they may still send.
-
-    multiprocessing would do it next. But if a signal handler raises in that wait, as at Ctrl-C, it calls os._exit.
-    """
-    try:
-        if threading.main_thread().is_alive():  # newer Pythons have waited for them already
-            threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - it also ends the threads of executors
-    finally:
-        close_all()
-
-
 def _child_ends() -> None:
     """Close the producers after the child's other threads, when its function has returned and no finalizer will run."""
-    if threading.current_thread() is (main := threading.main_thread()) and not main.is_alive():  # newer Pythons waited
+    if threading.current_thread() is (main := threading.main_thread()) and not main.is_alive():  # it has joined them
         close_all()
         return
     with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` does it
@@ -417,7 +392,7 @@ class _ProgramHandler:
             if multiprocessing is None or not multiprocessing.current_process().daemon:
                 raise
             is_about_to_exit = frame is not None and frame.f_code.co_name == "_exit_function"
-            is_exiting = sys.modules["multiprocessing.util"].is_exiting()  # newer Pythons say so only after the threads
+            is_exiting = sys.modules["multiprocessing.util"].is_exiting()  # true only after the wait for the threads
             if is_about_to_exit or is_exiting or not threading.main_thread().is_alive():
                 close_all(TERMINATED_S)
             raise

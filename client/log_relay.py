@@ -85,7 +85,7 @@ class _HandlerGuard:
         # The handler's later filters need the arguments. After them the text is made, as the arguments may change.
         later = logging.Filterer()
         later.filters = self.handler.filters[self.handler.filters.index(self) + 1 :]
-        passed: object = later.filter(record)  # from Python 3.12 on, a filter may return another record
+        passed: object = later.filter(record)  # a filter may return another record
         if passed:
             line = copy.copy(passed if isinstance(passed, logging.LogRecord) else record)
             with suppress(Exception):  # the handler reports errors of formats
@@ -246,7 +246,7 @@ def _queue(record: logging.LogRecord, handle: Callable[[logging.LogRecord], obje
     lines.append(
         line := SimpleNamespace(record=record, handle=partial(copy_context().run, handle, record), waited_ms=0)
     )
-    with suppress(IndexError, RuntimeError):  # Python 3.12 starts no thread while it exits: `exits` relays then
+    with suppress(IndexError, RuntimeError):  # no thread starts while the interpreter finalizes: `exits` relays then
         if lines[0] is line:
             _thread.start_new_thread(relay, ())
 

@@ -1,25 +1,20 @@
-"""`make test-pythons`: run the tests on each Python from 3.11 on that is found on the PATH or in pyenv.
+"""`make test-pythons`: run the tests on each Python from 3.14 on that is found on the PATH or in pyenv.
 
 Makes a virtual environment for each, .venv-3.x, installs the tests' dependencies, runs the tests, and prints a table.
-Arguments are handed to pytest. Runs on any Python 3 and needs nothing installed.
+Arguments are handed to pytest. It needs nothing installed.
 """
-
-from __future__ import annotations
 
 import os
 import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
 
 ROOT = Path(__file__).resolve().parents[1]
-MINORS = range(11, 20)
-REQUIRED = (11, 12, 13, 14, 15)
+MINORS = range(14, 20)
+REQUIRED = (14, 15)
 """Supported minors; the others are tried where they are found."""
 
 
@@ -50,7 +45,7 @@ def candidates() -> Iterator[Path]:
 
 
 def interpreters() -> dict[int, str]:
-    """Give one interpreter for each minor from 3.11 on."""
+    """Give one interpreter for each minor from 3.14 on."""
     found: dict[int, str] = {}
     for python in candidates():
         version = version_of(python)

@@ -65,9 +65,9 @@ def is_new_coroutine(result: object) -> TypeGuard[Coroutine[Any, Any, object]]:
 def _frame_if_new_generator(result: object) -> FrameType | None:
     if isinstance(result, GeneratorType):
         return result.gi_frame if inspect.getgeneratorstate(result) == inspect.GEN_CREATED else None
-    frame = result.ag_frame if isinstance(result, AsyncGeneratorType) else None
-    # Python 3.11 has no `getasyncgenstate`.
-    return frame if frame is not None and frame.f_lineno == frame.f_code.co_firstlineno else None
+    if isinstance(result, AsyncGeneratorType):
+        return result.ag_frame if inspect.getasyncgenstate(result) == inspect.AGEN_CREATED else None
+    return None
 
 
 def _never_run(name: str, function: object, what: str) -> NeverRunError:

@@ -8,8 +8,7 @@
         }
     }
 
-`python manage.py penstock_worker` then runs the tasks. Django 5.2 also needs the package django-tasks, and
-"django_tasks" in INSTALLED_APPS.
+`python manage.py penstock_worker` then runs the tasks. It needs Django 6 or newer.
 
 Further options are PREFIX, with which the names of the topics and queues begin ("tasks."), and LEASE_MS, for which the
 tasks of a dead worker wait (30,000).

@@ -8,10 +8,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from django.tasks import Task, TaskResult, signals
+from django.tasks.backends.base import BaseTaskBackend
+
 from penstock.client import QueueExistsError, TopicExistsError, blocking, not_before
 
 from . import messages
-from .framework import BaseTaskBackend, Task, TaskResult, signals
 
 FINISHED_RETENTION_MS = 3_600_000
 

@@ -6,10 +6,9 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
+from django.tasks import Task, TaskResult, TaskResultStatus
 from django.utils import timezone
 from django.utils.module_loading import import_string
-
-from .framework import Task, TaskResult, TaskResultStatus
 
 
 def new_call(task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:

@@ -2,9 +2,9 @@
 
 import traceback
 
+from django.tasks import TaskContext, TaskResult, TaskResultStatus, signals
+from django.tasks.base import TaskError
 from django.utils import timezone
-
-from .framework import TaskContext, TaskError, TaskResult, TaskResultStatus, signals
 
 
 def run(call: TaskResult, worker: str, deliveries: int) -> None:

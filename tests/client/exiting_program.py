@@ -633,20 +633,6 @@ def async_loop_in_daemon_thread() -> None:
     asyncio.run_coroutine_threadsafe(async_never_closed(), loop).result()
 
 
-def async_fork_with_records() -> None:
-    async def main() -> None:
-        async with client.Producer(BOOTSTRAP, **SETTINGS) as producer:
-            await send_async(producer)
-            if os.fork() == 0:
-                sys.exit(0)
-            assert os.wait()[1] == 0  # noqa: ASYNC222 - the records must stay where they are
-
-    parent = os.getpid()
-    with contextlib.suppress(RuntimeError):  # in the child, where asyncio says that its loop does not run
-        asyncio.run(main())
-    assert os.getpid() == parent
-
-
 if __name__ == "__mp_main__" and NAME.startswith("used_at_import"):  # before the process knows that it is a child
     IMPORTED = opened()
     send(IMPORTED, range(1))

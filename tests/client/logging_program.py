@@ -42,9 +42,7 @@ def threads() -> None:
             LOG.debug("%d %d", name, number)
 
     for name in range(4):
-        (thread := threading.Thread(target=count, args=[name])).start()
-    if (3, 12) <= sys.version_info < (3, 12, 3):  # These cannot start the client's thread after the main one ends.
-        thread.join()
+        threading.Thread(target=count, args=[name]).start()
 
 
 def first_used_elsewhere() -> None:

@@ -132,16 +132,11 @@ async def test_process_warns_of_an_unintended_span(cluster: Cluster, caplog) -> 
     assert [line.levelname for line in caplog.records if "end within 1.5 s" in line.message] == ["WARNING"]
 
 
-def plain_factory(loop, work, **options):
-    """Python 3.11 has no eager tasks."""
-    return asyncio.Task(work, loop=loop, **options)
-
-
 def test_the_client_works_with_a_task_factory(served: ServedCluster) -> None:
     served.cluster.create("orders")
 
     async def main() -> int:
-        asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", plain_factory))
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         async with Producer(served.cluster.bootstrap()) as producer:
             await producer.send_and_wait("orders", b"")
         async with Consumer(served.cluster.bootstrap(), topics=["orders"]) as consumer:

@@ -78,8 +78,6 @@ def warnings_of(done: subprocess.CompletedProcess[str]) -> list[str]:
             "async_loop_left_by_an_exit": 0,
             "async_exit_with_a_wrapped_loop": 0,
             "async_loop_in_daemon_thread": 0,
-            # In Python 3.14, a task that has forked never ends in the child, with or without a client.
-            **({"async_fork_with_records": 0} if sys.version_info < (3, 14) else {}),
         }.items(),
     ],
 )

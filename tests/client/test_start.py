@@ -107,7 +107,6 @@ atexit.register(last_words)
 """
 
 
-@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="it starts no thread while it exits")
 def test_the_first_use_of_a_name_may_be_at_the_exit(served: ServedCluster) -> None:
     served.cluster.create("t")
     output_of(FIRST_USE_AT_EXIT, served.cluster.bootstrap())

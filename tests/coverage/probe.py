@@ -4,23 +4,18 @@ An arc is a step from one line to another. All processes of one test file share 
 TO`. coverage.py itself saves only when a process ends in order, and saving from a thread would lose the arcs that come
 meanwhile. So this module reads the collector's private sets, and pyproject.toml pins the version.
 
-With sys.monitoring, which has branches from Python 3.14 on, an arc is written when it is first taken. Before, the
-tracer is in C and calls nobody: a thread writes every FLUSH_S, and a killed process loses what came after that.
+It measures with sys.monitoring, so an arc is written when it is first taken.
 
 `install` copies this file into the environment, so it imports nothing from the tests.
 """
 
-import atexit
 import functools
 import marshal
 import os
-import sys
-from _thread import start_new_thread
 from collections.abc import Callable
 from contextlib import suppress
-from os import _exit, close, stat, write
-from os import open as open_file  # tests replace these in `os`, and `sleep` in `time`
-from time import sleep
+from os import close, stat, write
+from os import open as open_file  # tests replace these in `os`
 
 JOURNAL = "PENSTOCK_COVERAGE_JOURNAL"
 """The variable that names the journal, which must exist. Without it, nothing is measured."""
@@ -33,7 +28,6 @@ FOLDERS = (
 """What is measured. coverage.py resolves the links in penstock/, so each file has one name."""
 GENERATED = ("*_pb2.py", "*_pb2_grpc.py", "node/listeners/kafka/messages/*")
 CACHE = "build/coverage/cache"
-FLUSH_S = 0.05
 
 
 class _Journal:
@@ -102,39 +96,6 @@ def _kept_in(folder: str, compute: Callable[[str], dict[int, int]]) -> Callable[
     return first_lines
 
 
-def unpacked(arc: int) -> tuple[int, int]:
-    """Decode an arc of the tracer in C: two lines of 28 bits, and then their signs."""
-    start, end = arc & 0xFFFFFFF, arc >> 28 & 0xFFFFFFF
-    return -start if arc >> 56 & 1 else start, -end if arc >> 57 & 1 else end
-
-
-def _flush_regularly(journal: _Journal, data: dict[str, set[int]]) -> None:
-    """Write the new arcs of the tracer in C every FLUSH_S, before a fork, and when the process ends."""
-    written: dict[str, set[int]] = {}
-
-    def flush() -> None:
-        for file, arcs in data.copy().items():
-            known = written.setdefault(file, set())
-            if len(arcs) > len(known):
-                new = arcs - known
-                journal.add(file, [unpacked(arc) for arc in new])
-                known |= new
-
-    def keep_flushing() -> None:
-        while True:
-            sleep(FLUSH_S)
-            flush()
-
-    def flush_and_exit(status: int) -> None:
-        flush()
-        _exit(status)
-
-    start_new_thread(keep_flushing, ())  # `threading` does not list it
-    os.register_at_fork(before=flush, after_in_child=lambda: start_new_thread(keep_flushing, ()))
-    atexit.register(flush)
-    os._exit = flush_and_exit
-
-
 def start() -> None:
     """Begin to measure, unless this process is being measured."""
     import coverage  # noqa: PLC0415  `install` and the constants do not need it
@@ -150,20 +111,16 @@ def start() -> None:
         include=[f"{checkout}/{folder}/*" for folder in FOLDERS],
         omit=[f"*/{pattern}" for pattern in GENERATED],
     )
-    has_monitoring = sys.version_info >= (3, 14)
-    measurement.set_option("run:core", "sysmon" if has_monitoring else "ctrace")
+    measurement.set_option("run:core", "sysmon")
     measurement.set_option("run:disable_warnings", ["trace-changed"])  # some tests have tracers of their own
     measurement.start()
     collector = measurement._collector
-    if has_monitoring:
-        (tracer,) = collector.tracers
-        tracer.data = collector.data = _WrittenFiles(journal)
-        tracer.get_multiline_map = _kept_in(f"{checkout}/{CACHE}", tracer.get_multiline_map)
-        # The tracer joins each line that runs for the first time to the previous such line of its function, whatever
-        # ran between them. Such an arc could pass for a branch, or for something that only one test file reaches.
-        coverage.sysmon.CodeInfo.last_line = property(lambda _: None, lambda *_: None)
-    else:
-        _flush_regularly(journal, collector.data)
+    (tracer,) = collector.tracers
+    tracer.data = collector.data = _WrittenFiles(journal)
+    tracer.get_multiline_map = _kept_in(f"{checkout}/{CACHE}", tracer.get_multiline_map)
+    # The tracer joins each line that runs for the first time to the previous such line of its function, whatever
+    # ran between them. Such an arc could pass for a branch, or for something that only one test file reaches.
+    coverage.sysmon.CodeInfo.last_line = property(lambda _: None, lambda *_: None)
 
 
 def install(site_packages: str) -> None:

@@ -104,7 +104,7 @@ def _pack(folder: Path, archive: Path) -> None:
 
 def _extract(archive: Path, home: Path) -> None:
     with tarfile.open(fileobj=io.BytesIO(bytes(cramjam.xz.decompress(archive.read_bytes())))) as files:
-        files.extractall(home, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+        files.extractall(home, filter="data")
 
 
 def unpack(home: Path, release: str = FIRST) -> DevCluster:

@@ -21,5 +21,5 @@ def unpack_code(folder: Path, release: str = RELEASES[0]) -> Path:
         reason = getattr(error, "stderr", b"").decode().strip() or str(error)
         pytest.skip(f"the history has no commit {release}, as in a shallow clone: {reason}")
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        files.extractall(folder, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+        files.extractall(folder, filter="data")
     return folder

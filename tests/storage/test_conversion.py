@@ -289,7 +289,7 @@ def test_a_store_that_an_earlier_version_left_half_moved_opens_whole(tmp_path: P
     """Version 0.21 had moved a part of log 1 and punched holes. It cut and extended log 3, dropped log 4, and trimmed
     the others. Log 5 was not swept yet, and the last changes of log 1 are only in the journal."""
     with tarfile.open(Path(__file__).with_name("half_converted.tar.xz")) as archive:
-        archive.extractall(tmp_path, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+        archive.extractall(tmp_path, filter="data")
     with opened(tmp_path / "store") as store:
         found = {
             name: (

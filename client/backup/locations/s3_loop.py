@@ -119,7 +119,7 @@ def _loop_of(pid: int) -> _RequestLoop | None:
     loop = _RequestLoop()
     try:
         threading.Thread(target=loop.run_forever, name="penstock-s3", daemon=True).start()
-    except RuntimeError:  # Python 3.12 starts no thread while it exits
+    except RuntimeError:  # the system has no thread left, or the interpreter is finalizing
         loop.close()
         return None
     atexit.register(_AtExitHandler(loop, pid))

@@ -146,7 +146,6 @@ def _after_fork_in_child() -> None:
         if _open:
             _inherited.update(_open)
             _open.clear()
-            signal.set_wakeup_fd(-1)  # asyncio does this itself from Python 3.12 on
         if is_watched := bool(_thread.parent) and _compiled is not None and callable(exits.program_handler()):
             _watch_parent(exits.program_handler())
     finally:

@@ -318,8 +318,8 @@ class HandlerRun(ABC, Generic[A]):
             return attempt.cause
         if self._bystander.cancelled():
             return Cause.CANCELLED
-        # Only asyncio knows whether the program has cancelled this task. Its count alone proves nothing: before
-        # Python 3.13, a TaskGroup that fails leaves it raised.
+        # Only asyncio knows whether the program has cancelled this task. Its count alone proves nothing: a handler
+        # that cancels its own task and catches that, as a timeout of its own may, leaves it raised.
         is_cut_off = isinstance(error, asyncio.CancelledError) or (self._is_stopping and _follows_cancellation(error))
         return Cause.TASK_CANCELLED if is_cut_off and attempt.task.cancelling() else None
 

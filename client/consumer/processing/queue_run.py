@@ -440,7 +440,7 @@ def _exit_caused_by(job: Job) -> SystemExit | None:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     for frame in frames:
         if isinstance(step := frame.f_locals.get("self"), asyncio.Handle):
-            return error if step._context.get(_job_of_handler) is job else None  # type: ignore[attr-defined]  # noqa: SLF001 - public from Python 3.12 on
+            return error if step.get_context().get(_job_of_handler) is job else None
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 

@@ -15,9 +15,8 @@ KEY_BYTES = 300
 """What a key takes in memory."""
 MOST_KEYS = 50_000
 """The most keys that are held in memory. Writing more at once would hold up the event loop."""
-_WRITE = """INSERT INTO keys VALUES (?, coalesce(?, -1), coalesce(?, -1))
-ON CONFLICT (digest) DO UPDATE SET source = coalesce(?, source), copy = coalesce(?, copy)"""
-"""It takes each offset twice, because Python 3.12 before 3.12.4 warns of numbered parameters."""
+_WRITE = """INSERT INTO keys VALUES (?1, coalesce(?2, -1), coalesce(?3, -1))
+ON CONFLICT (digest) DO UPDATE SET source = coalesce(?2, source), copy = coalesce(?3, copy)"""
 _DIFFERING = {
     SOURCE: "SELECT source, copy FROM keys WHERE source > copy ORDER BY source",
     COPY: "SELECT copy, source FROM keys WHERE copy > source ORDER BY copy",
@@ -72,7 +71,7 @@ class LastValueTable:
                 "CREATE TABLE keys (digest BLOB PRIMARY KEY, source INTEGER, copy INTEGER) WITHOUT ROWID"
             )
         with self._file:
-            self._file.executemany(_WRITE, ((digest, *self._recent[digest] * 2) for digest in sorted(self._recent)))
+            self._file.executemany(_WRITE, ((digest, *self._recent[digest]) for digest in sorted(self._recent)))
         self._recent.clear()
         return self._file
 

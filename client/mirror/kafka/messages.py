@@ -7,15 +7,13 @@ from collections.abc import Iterator, Mapping
 from enum import IntEnum
 from typing import Any, NamedTuple, TypeAlias
 
-from penstock.protocol.printable import printable
+from kafka import errors
+from kafka.net.sasl.scram import ScramClient as ScramClient
+from kafka.protocol import admin, consumer, metadata, sasl
+from kafka.protocol.api_message import ApiMessage
+from kafka.record.legacy_records import LegacyRecordBatch as LegacyRecordBatch
 
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore", DeprecationWarning)  # about how it reads its schemas on Python 3.11 and 3.12
-    from kafka import errors
-    from kafka.net.sasl.scram import ScramClient as ScramClient
-    from kafka.protocol import admin, consumer, metadata, sasl
-    from kafka.protocol.api_message import ApiMessage
-    from kafka.record.legacy_records import LegacyRecordBatch as LegacyRecordBatch
+from penstock.protocol.printable import printable
 
 Fields: TypeAlias = Mapping[str, Any]
 """A request by the names of Kafka's schema, in snake case. Fields that a version lacks are not sent."""

@@ -11,24 +11,20 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto as Field
 from penstock.node.schemas.format import SchemaParseError
 
 _TOKEN = re.compile(
-    r"""(?>(?:\s++ | //[^\n]*+ | /\*.*?\*/)*)
+    r"""(?:\s++ | //[^\n]*+ | /\*.*?\*/)*+
     ( [A-Za-z_]\w*+
     | 0[xX][0-9a-fA-F]++ (?!\w)
-    | (?:\d++(?>(?:\.\d*+)?) | \.\d++) (?>(?:[eE][+-]?+\d++)?) [fF]?+ (?![\w.])
-    | "(?>(?:[^"\\\n]|\\.)*)" | '(?>(?:[^'\\\n]|\\.)*)'
+    | (?:\d++(?:\.\d*+)?+ | \.\d++) (?:[eE][+-]?+\d++)?+ [fF]?+ (?![\w.])
+    | "(?:[^"\\\n]|\\.)*+" | '(?:[^'\\\n]|\\.)*+'
     | [{}()\[\]<>;:=,.+-] | /(?!\*)
     | \d[\w.]*+
     | .++
     | \Z )""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
-"""Invalid input, such as an unterminated string, forms one token with all that follows, so a text is scanned once.
-
-Groups are atomic, `(?>...)`, not possessive: in Python before 3.11.5 a possessive group does not give back the input of
-a failed attempt.
-"""
+"""Invalid input, such as an unterminated string, forms one token with all that follows, so a text is scanned once."""
 _STARTS = frozenset(string.ascii_letters + string.digits + "_{}()[]<>;:=,./+-")
-_STRING = re.compile(r""" "(?>(?:[^"\\\n]|\\.)*)" | '(?>(?:[^'\\\n]|\\.)*)' """, re.VERBOSE | re.DOTALL)
+_STRING = re.compile(r""" "(?:[^"\\\n]|\\.)*+" | '(?:[^'\\\n]|\\.)*+' """, re.VERBOSE | re.DOTALL)
 _IDENTIFIER = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _ESCAPES = {"a": 7, "b": 8, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11, "\\": 92, "'": 39, '"': 34, "?": 63}
 _ESCAPE = re.compile(

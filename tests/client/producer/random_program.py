@@ -166,7 +166,7 @@ class Episode:
         rng, producer = self.rng, blocking.Producer(self.bootstrap, **self.settings)
         producer.open()
         if self.kind == "threads" and self.end in ("signal", "interrupt", "return"):
-            producer.wait_for_room()  # a start is not safe against signals, and Python 3.12 refuses it during the exit
+            producer.wait_for_room()  # a start is not safe against signals
         threads = [
             threading.Thread(target=self.work_blocking, args=(random.Random(rng.random()), producer, name))
             for name in range(rng.randint(1, 3) if self.kind == "threads" else 1)

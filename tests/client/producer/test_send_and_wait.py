@@ -1,7 +1,6 @@
 """`send_and_wait` returns the delivery or raises the error, does not linger, and keeps the order of the calls."""
 
 import asyncio
-import sys
 import threading
 from typing import Any
 
@@ -117,8 +116,7 @@ def test_a_lone_record_is_taken_in_one_step_and_more_are_expected_unless_its_cal
     with blocking.Producer(served.cluster.bootstrap()) as producer:
         getattr(producer, method)("orders", b"x")
         assert has_begun.wait(30)
-    tasks_start_at_once = sys.version_info >= (3, 12)
-    assert seen == [(0, method == "send_and_wait") if tasks_start_at_once else (1, False)]
+    assert seen == [(0, method == "send_and_wait")]
 
 
 def test_a_flush_takes_the_records_of_a_send_that_has_not_woken_the_background_thread(served: ServedCluster) -> None:

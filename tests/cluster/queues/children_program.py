@@ -46,7 +46,7 @@ def terminated(child):
 def nap():
     """Sleep, and then run the handlers of the signals that have come.
 
-    From Python 3.13 on, a process that a thread has forked runs them only if the signal interrupts a system call, or
+    A process that a thread has forked runs them only if the signal interrupts a system call, or
     when a function such as pthread_sigmask looks for signals. One that came between two sleeps would be left for ever.
     """
     time.sleep(0.01)

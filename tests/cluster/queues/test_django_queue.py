@@ -22,9 +22,8 @@ pytestmark = pytest.mark.long
 
 SETTINGS = """
 import os
-import django
 
-INSTALLED_APPS = [] if django.VERSION >= (6, 0) else ["django_tasks"]
+INSTALLED_APPS = []
 {documented}
 TASKS["default"]["QUEUES"] = ["default", "mails"]
 TASKS["default"]["OPTIONS"] |= dict(BOOTSTRAP=os.environ["BOOTSTRAP"], PREFIX=os.environ["PREFIX"], LEASE_MS=5_000)
@@ -35,15 +34,8 @@ import os
 import time
 from datetime import timedelta
 
-import django
+from django.tasks import signals, task
 from django.utils import timezone
-
-from django_queue.framework import signals
-
-if django.VERSION >= (6, 0):
-    from django.tasks import task
-else:
-    from django_tasks import task
 
 
 def note(name, value):

@@ -439,7 +439,7 @@ async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind
             plain(job)
 
         async def in_thread(job):
-            """The loop does not turn in between, as with a quick `asyncio.to_thread` on newer Pythons."""
+            """The loop does not turn in between, as with a quick `asyncio.to_thread`."""
             thread = threading.Thread(target=plain, args=(job,))
             thread.start()
             thread.join()

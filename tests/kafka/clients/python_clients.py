@@ -5,22 +5,18 @@ A `Sent` is a record as every client can write and read it. `WRITERS` and `READE
 
 import asyncio
 import time
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import confluent_kafka
+import kafka as kafka_python
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from aiokafka import TopicPartition as AioPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from kafka import codec
 
 from penstock.client import blocking
 from penstock.client.records import TopicPartition
-
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore")  # kafka-python uses what newer Pythons deprecate
-    import kafka as kafka_python
-    from kafka import codec
 
 TIMEOUT_S = 120.0
 NOT_INSTALLED = [name for name in ("snappy", "lz4", "zstd") if not getattr(codec, f"has_{name}")()]

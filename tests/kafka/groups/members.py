@@ -6,23 +6,20 @@ Each notes the partitions that it has, as its library tells it. `Share` checks t
 import asyncio
 import logging
 import threading
-import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any, Self
 
 import pytest
+from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
+from kafka.coordinator.assignors.range import RangePartitionAssignor
 
 from penstock.client import Consumer, RebalanceListener, TopicPartition
 
 aiokafka = pytest.importorskip("aiokafka")
 confluent_kafka = pytest.importorskip("confluent_kafka")
 pytest.importorskip("confluent_kafka.admin")
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore", DeprecationWarning)  # it reads its resources in an old way
-    kafka = pytest.importorskip("kafka")
-    from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
-    from kafka.coordinator.assignors.range import RangePartitionAssignor
+kafka = pytest.importorskip("kafka")
 
 logging.getLogger("kafka").setLevel(logging.CRITICAL)  # pytest keeps records, and these would keep open sockets
 

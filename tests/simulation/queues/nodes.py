@@ -150,6 +150,6 @@ def _record_of(letter):
 
 
 async def result_of(task):
-    """Wait as with `asyncio.shield`. From Python 3.14 on, that reports a failure which comes after its caller left."""
+    """Wait as with `asyncio.shield`, but that reports a failure which comes after its caller left."""
     await asyncio.wait([task])
     return task.result()

@@ -99,8 +99,8 @@ def _imitate() -> None:
             delattr(module, name)
             if name in getattr(module, "__all__", ()):
                 module.__all__.remove(name)
-    if hasattr(os, "process_cpu_count"):  # it was defined with sched_getaffinity
-        os.process_cpu_count = os.cpu_count
+    # It was defined with sched_getaffinity.
+    os.process_cpu_count = os.cpu_count
     selectors.DefaultSelector = selectors.PollSelector  # it was imported with epoll
     for name in ("stat", "lstat", "readlink", "access"):
         real, checked = getattr(os, name), _Checked(getattr(os, name))

@@ -10,11 +10,11 @@ from typing import Any
 
 from django.core.management import BaseCommand, CommandError
 from django.db import close_old_connections
+from django.tasks import task_backends
 
 from penstock.client import Job, blocking
 
 from ... import messages, running  # noqa: TID252 - the folder is copied, and may get any name
-from ...framework import task_backends  # noqa: TID252 - likewise
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # Django has no types

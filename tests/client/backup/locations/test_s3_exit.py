@@ -28,7 +28,7 @@ def test_the_exit_waits_for_the_threads_of_the_library_and_not_for_the_store(end
     with os.fdopen(reading) as arrivals, os.fdopen(writing, "w"), serving() as bucket:
         bucket.fault = fault
         settings = {"AWS_ENDPOINT_URL": bucket.address, "AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
-        command = [sys.executable, "-Wignore::DeprecationWarning", PROGRAM, end]  # newer Pythons warn of the fork
+        command = [sys.executable, "-Wignore::DeprecationWarning", PROGRAM, end]  # Python warns of the fork
         done = subprocess.run(
             command, check=False, env=usual | settings, stdin=arrivals, capture_output=True, text=True, timeout=60
         )

@@ -206,7 +206,7 @@ async def test_the_end_of_a_producers_transaction_is_not_taken_for_that_of_its_p
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "there is no leader")
     node.lead()
     await node.active()
-    # As a task, so that the participant's refusal arrives first: since Python 3.12, wait_for makes none.
+    # As a task, so that the participant's refusal arrives first: wait_for makes none.
     finishing = asyncio.create_task(node.coordinator.finish(ID, kept, committed=False, is_kept=True))
     with pytest.raises(PenstockError) as refused:
         await asyncio.wait_for(finishing, 10)
