@@ -32,7 +32,10 @@ runs:
       shell: bash
       run: |
         prefix=$RUNNER_TEMP/toolchains
-        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge gcc=16 maven=3.10
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge gcc=16
         mkdir "$prefix/links"
-        ln -s "$prefix"/bin/{cc,gcc,mvn} "$prefix/links"
+        ln -s "$prefix"/bin/{cc,gcc} "$prefix/links"
+        mvn --batch-mode --quiet dependency:unpack -DoutputDirectory="$prefix" -DmarkersDirectory="$prefix" \
+          -Dartifact=org.apache.maven:apache-maven:3.10.3:tar.gz:bin
+        ln -s "$prefix/apache-maven-3.10.3/bin/mvn" "$prefix/links"
         echo "$prefix/links" >>"$GITHUB_PATH"

@@ -21,6 +21,7 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 from penstock.client.local.cluster import DevCluster
+from tests import pythons
 from tests.suites import running
 from tests.suites.applications import judge
 from tests.suites.applications.clients import CALL_TIMEOUT_S, WEEK_MS, Clients
@@ -28,6 +29,8 @@ from tests.suites.applications.harness import HERE, Harness, Load, StalledError,
 from tests.suites.results import Result
 
 PINNED = HERE / "quix.txt"
+PYTHON_MINOR = 14
+"""The newest Python 3 for which the libraries of PINNED have wheels."""
 USER = GROUP = "shop"
 INPUT, OUTPUT = "shop-orders", "shop-ranks"
 CHANGELOG = f"changelog__{GROUP}--repartition.{INPUT}.customer--default"
@@ -79,7 +82,9 @@ def run() -> list[Result]:
 
 
 def _scenario(harness: Harness) -> None:
-    python = running.environment(fetched_folder(PINNED), "quixstreams", constraints=PINNED)
+    if (base := pythons.interpreters().get(PYTHON_MINOR)) is None:
+        raise running.UnavailableError(f"Quix Streams needs Python 3.{PYTHON_MINOR}, on PATH or in pyenv")
+    python = running.environment(fetched_folder(PINNED), "quixstreams", constraints=PINNED, base=base)
     cluster = harness.enter_context(running.cluster(nodes=3, schemas=True, secure=True))
     settings = _settings(cluster, _create_user(cluster))
     file = harness.folder / "settings.json"
