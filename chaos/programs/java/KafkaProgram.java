@@ -10,6 +10,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.serialization.*;
+import tools.jackson.core.JacksonException;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.ObjectMapper;
 
@@ -29,12 +30,12 @@ public final class KafkaProgram {
 
     public static void main(String[] arguments) throws Exception {
         plan = JSON.readTree(arguments[arguments.length - 1]);
-        pace = plan.path("pace_s").asDouble();
+        pace = plan.path("pace_s").asDouble(0);
         Thread orders = new Thread(KafkaProgram::obey);
         orders.setDaemon(true);
         orders.start();
         try {
-            if (plan.path("job").asString().equals("send")) send(); else new Member().run();
+            if (plan.path("job").asString("").equals("send")) send(); else new Member().run();
         } catch (Exception error) {
             say(told(error, "fatal", true));
         }
@@ -52,7 +53,7 @@ public final class KafkaProgram {
                     default -> stalls.add(order.get("seconds").asDouble());
                 }
             }
-        } catch (IOException ended) {
+        } catch (IOException | JacksonException ended) {
             // As at the end of the lines.
         }
         Runtime.getRuntime().halt(1); // the runner has ended
