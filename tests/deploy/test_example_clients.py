@@ -46,7 +46,8 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, 
     """That of a stranger who has typed what the page says first."""
     cluster: DevCluster = formatted(tmp_path_factory.mktemp("secured"), make_plan(free_ports(2), secure=True))
     with running(cluster):
-        found = os.environ | cluster.client_environment | {"PENSTOCK_BOOTSTRAP": cluster.plan.nodes[0].bootstrap}
+        by_name = cluster.plan.nodes[0].bootstrap.replace("127.0.0.1", "localhost")  # as on the page
+        found = os.environ | cluster.client_environment | {"PENSTOCK_BOOTSTRAP": by_name}
         found["PATH"] = f"{Path(sys.executable).parent}:{found['PATH']}"  # has the commands penstock and buf
         found.pop("PYTHONPATH", None)
         found |= {"CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_INCREMENTAL": "0"}  # it compiles sooner
