@@ -505,8 +505,7 @@ class Admin:
         """Begin the moves of a plan, like `reassign_partitions`, but only of partitions that are as it found them.
 
         One that has got other replicas since has the error PARTITION_CHANGED, and one whose topic was deleted has
-        UNKNOWN_TOPIC, also if it was created again. The others move: plan again for the rest. Nodes of an older
-        version do not compare the replicas.
+        UNKNOWN_TOPIC, also if it was created again. The others move: plan again for the rest.
         """
         return await reassignments.apply_plan(self._caller, plan, validate_only=validate_only)
 

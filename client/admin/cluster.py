@@ -134,7 +134,7 @@ def downtime_of(
         tuple(answer.single_replicas),
         under_min_isr=tuple(answer.under_min_isr),
     )
-    return replace(check, reserved_ms=answer.reserved_ms, caveat=answer.caveat)
+    return replace(check, reserved_ms=answer.reserved_ms)
 
 
 async def release_downtime(caller: AdminCaller, node_id: int, machine: str) -> bool:

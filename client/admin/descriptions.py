@@ -106,8 +106,8 @@ class BrokerUsage:
     error: PenstockError | None = None
     """Why the node did not answer."""
     store_state: str | None = None
-    """How full the store is: "ok", "nearly-full" or "full". This and the following figures are None if the node is too
-    old to report them."""
+    """How full the store is: "ok", "nearly-full" or "full". This and the following figures are None if the node did
+    not answer."""
     store_used_bytes: int | None = None
     """The space of all data in the store, including what is about to be deleted."""
     store_capacity_bytes: int | None = None

@@ -217,7 +217,7 @@ ReplicaAssignments = dict[TopicPartition, tuple[int, ...]]
 def with_replication_factor(
     partitions: Iterable[PartitionPlacement], factor: int, load: BrokerLoads
 ) -> ReplicaAssignments:
-    """Give each partition this number of replicas. The preferred leaders stay. Raises InvalidRequestError."""
+    """Give each partition this number of replicas. Preferred leaders stay if they are in sync. Raises InvalidRequestError."""
     if factor < 1:
         raise InvalidRequestError(Reason.INVALID_REPLICATION_FACTOR, f"the replication factor {factor} is below 1")
     plan: ReplicaAssignments = {}
@@ -243,7 +243,8 @@ def _most_dispensable(partition: PartitionPlacement, replicas: Sequence[int], lo
         other_racks = [load.racks.get(other) for other in replicas if other != node]
         return machines_left, node not in partition.isr, load.racks.get(node) in other_racks, load.weights[node]
 
-    return max(replicas[1:], key=cost)
+    is_first_in_sync = replicas[0] in partition.isr
+    return max(replicas[1:] if is_first_in_sync or not partition.isr else replicas, key=cost)
 
 
 def without_node(

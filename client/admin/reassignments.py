@@ -37,7 +37,7 @@ class DowntimeCheck:
     reserved_ms: int = 0
     """Stop the node within this time, during which no other node is allowed to go offline. 0 if nothing is reserved."""
     caveat: str = ""
-    """What the reservation cannot guarantee, if a node names anything."""
+    """Always empty."""
     under_min_isr: tuple[str, ...] = ()
     """Topics that need all their replicas, and so refuse writes to some partitions meanwhile."""
 

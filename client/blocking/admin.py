@@ -337,8 +337,7 @@ class Admin(BlockingClient):
         """Begin the moves of a plan, like `reassign_partitions`, but only of partitions that are as it found them.
 
         One that has got other replicas since has the error PARTITION_CHANGED, and one whose topic was deleted has
-        UNKNOWN_TOPIC, also if it was created again. The others move: plan again for the rest. Nodes of an older
-        version do not compare the replicas.
+        UNKNOWN_TOPIC, also if it was created again. The others move: plan again for the rest.
         """
         return self._run(self._inner.apply_plan(plan, validate_only=validate_only))
 

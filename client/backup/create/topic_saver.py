@@ -204,7 +204,7 @@ def leader_of(leaders: BackupLeaders, log: LogId) -> int | None:
 
 
 def _saved_config(topic: TopicDescription) -> dict[str, Any]:
-    """Return a topic's settings for the manifest. Those that older versions do not know are left out if unset."""
+    """Return a topic's settings for the manifest. Those of tiers are left out if unset, and so is the mirror."""
     config = asdict(topic.config)
     unset = {"mirror", *(setting.name for setting in TIER_SETTINGS if not config[setting.name])}
     return {name: value for name, value in config.items() if name not in unset}

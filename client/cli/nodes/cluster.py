@@ -349,8 +349,6 @@ def restart_check(
         lines += [f"  {text}" for text in check.objections]
         if check.reserved_ms:
             lines.append(f"stop it within {check.reserved_ms // 1000} s; the other nodes have to wait for its restart")
-        if check.caveat:
-            lines.append(f"{check.caveat}: see to it that nobody else restarts a node")
         if check.single_replicas:
             lines.append(f"unavailable meanwhile, as they have one replica: {', '.join(check.single_replicas)}")
         if check.under_min_isr and allow_under_min_isr:

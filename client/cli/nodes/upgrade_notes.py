@@ -1,26 +1,37 @@
-"""What `cluster restart-check` says about the upgrade of a node that is more open than this version."""
+"""What `cluster restart-check` says about the upgrade of an older node to this version."""
 
 from collections.abc import Collection
 
 from penstock import __version__
 from penstock.client import Acl, Admin
+from penstock.client.admin.descriptions import BrokerDescription
 from penstock.client.admin.wildcards import wildcard_admits_all
 from penstock.client.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text
+from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION, NodeVersion
 
 PROXY = "User:proxy"
 HEADING = f"if it restarts with version {__version__}:"
 
 
 async def upgrade_notes(admin: Admin, node_or_machine: int | str) -> list[str]:
-    """Return who would lose access to a node or a machine by an upgrade. It is empty if it has these rules."""
-    if not any(
-        wildcard_admits_all(one) for one in await admin.list_brokers() if node_or_machine in {one.node_id, one.machine}
-    ):
+    """Return what an upgrade of a node or a machine would stop. It is empty if that has this version's rules."""
+    brokers = await admin.list_brokers()
+    if not any(wildcard_admits_all(one) for one in brokers if node_or_machine in {one.node_id, one.machine}):
         return []
     return [
+        *beside_too_old(brokers),
         *await _lost_rights(admin),
         "beyond loopback it needs logins; `penstockd start --config FILE --dry-run` of that version checks its file",
     ]
+
+
+def beside_too_old(brokers: Collection[BrokerDescription]) -> list[str]:
+    """Return why this version would not serve in a cluster, if that is so. Nodes that are down count too."""
+    old = [one for one in brokers if NodeVersion.of(one.version).is_before(OLDEST_VERSION)]
+    if not old:
+        return []
+    way = "upgrade those first, or remove them" if all(one.fenced for one in old) else FULL_STOP
+    return [f"it may not serve, since nodes {[one.node_id for one in old]} are older than {OLDEST_VERSION}: {way}"]
 
 
 async def _lost_rights(admin: Admin) -> list[str]:

@@ -23,6 +23,14 @@ class NodeVersion(NamedTuple):
         version, _, commit = registered.partition("+")
         return cls(version, commit)
 
+    def is_before(self, release: str) -> bool:
+        """Return whether this version is older than a release such as "0.21"."""
+        return _numbers(self.version) < _numbers(release)
+
     def registered(self) -> str:
         """Return the text for a registration."""
         return f"{self.version}+{self.commit}" if self.commit else self.version
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())

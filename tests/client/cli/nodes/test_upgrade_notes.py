@@ -1,12 +1,13 @@
 """Which rights callers without a login lose when a node is upgraded."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from penstock.client import Acl, BrokerDescription
 from penstock.client.admin.wildcards import wildcard_admits_all
-from penstock.client.cli.nodes.upgrade_notes import only_by_wildcard
+from penstock.client.cli.nodes.upgrade_notes import beside_too_old, only_by_wildcard
 
 pytestmark = pytest.mark.long
 
@@ -36,3 +37,14 @@ def test_the_versions_in_which_the_wildcard_needs_no_login(version: str, admits:
 )
 def test_a_right_is_lost_unless_another_acl_decides_it(other: Acl, is_lost: bool) -> None:
     assert only_by_wildcard([ANYONE, other], "User:ANONYMOUS") == [ANYONE] * is_lost
+
+
+def test_nodes_before_the_oldest_version_are_named_with_the_way_to_upgrade():
+    def notes(*versions, down=()):
+        return beside_too_old(
+            [SimpleNamespace(node_id=n, version=one, fenced=n in down) for n, one in enumerate(versions, 1)]
+        )
+
+    assert notes("0.21.0", "0.100.0") == []
+    assert "nodes [1, 3] are older than 0.21: to upgrade, stop all nodes" in notes("0.20.0", "0.21.0", "0.9.0")[0]
+    assert notes("0.21.0", "0.20.0", down={2})[0].endswith("or remove them")
