@@ -5,8 +5,9 @@ What one piece puts into a ContextVar or a scope of Sentry never reaches another
 
 import sys
 import types
-from collections.abc import Awaitable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context, copy_context
+from functools import partial
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -18,6 +19,11 @@ def fresh(parent: Context | None = None) -> Context:
     if "sentry_sdk" in sys.modules:
         context.run(_fork_sentry_scopes)
     return context
+
+
+def fresh_from(parent: Context) -> Callable[[], Context]:
+    """Return a function that does `fresh(parent)` at less cost, for the pieces of one batch."""
+    return partial(fresh, parent) if "sentry_sdk" in sys.modules else parent.copy
 
 
 def _fork_sentry_scopes() -> None:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from google.protobuf.message import DecodeError
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, header_of, seal
-from penstock.protocol.columns import columns_of
+from penstock.protocol.columns import Columns, read_columns
 from penstock.protocol.compression import decompress
 from penstock.protocol.kafka_batch import header_of_kafka, is_kafka, seal_kafka
 from penstock.protocol.kafka_compression import compress_for_kafka
@@ -113,24 +113,22 @@ def contents_of(batch: LogBatch) -> BatchRecords | None:
 
 
 def _record_set_contents(batch: LogBatch) -> BatchRecords:
-    header = batch.header
     message = record_batch_of(batch.payload)
     data = decompress(message.records, message.compression, message.records_size)
-    if _is_dense(batch):
-        columns = columns_of(data, header.record_count, header.base_timestamp_ms)
-        if columns is not None:  # the fast decoder has read all keys at once; it declines irregular batches
-            return BatchRecords(batch, columns.keys or [], data)
-    return BatchRecords(batch, None, data)
+    return BatchRecords(batch, _plain_keys(batch, read_columns(data)) if _is_dense(batch) else None, data)
 
 
 def _kafka_contents(batch: LogBatch) -> BatchRecords:
     records = kafka_records(batch.payload)
+    return BatchRecords(batch, _plain_keys(batch, records) if _is_dense(batch) else None, records)
+
+
+def _plain_keys(batch: LogBatch, records: Columns | KafkaRecords) -> list[bytes] | None:
+    """Return `BatchRecords.keys` for a batch that should have a record at every offset."""
     keys = [key for key in records.keys if key is not None]
     count = batch.header.record_count
-    is_plain = len(keys) in {0, count} and None not in records.values and _is_dense(batch)
-    if is_plain and records.offset_deltas == list(range(count)):
-        return BatchRecords(batch, keys, records)
-    return BatchRecords(batch, None, records)
+    is_plain = len(records.keys) == count and len(keys) in {0, count} and None not in records.values
+    return keys if is_plain and list(records.offset_deltas) == list(range(count)) else None
 
 
 def _is_dense(batch: LogBatch) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 from operator import length_hint
 
-from penstock.client.consumer.fetched import FetchedBatch, fetched
+from penstock.client.consumer.fetched import FetchedBatch, OpenRecords, fetched, open_records
 from penstock.client.consumer.finished import Finished
 from penstock.client.consumer.hidden import HiddenOffsets
 from penstock.client.errors import LogDamagedError
@@ -59,29 +59,28 @@ class PartitionCursor:
         self._fetched: deque[FetchedBatch] = deque()
         self._current: FetchedBatch | None = None
         """The open batch: its records are given out one by one."""
-        self._records: list[Record] = []
-        """All records of the open batch."""
-        self.left: Iterator[Record] = iter(self._records)
+        self.left: Iterator[Record]
         """The records of the open batch that were not given out yet. The caller may hold this iterator: a record
         that it takes counts as given out."""
+        self.left, self._offsets, self._unread = OpenRecords.of([])
         self._begin = self._end = position
-        """The position before the first of `_records`, and the position after all of them."""
+        """The position before the first of `_offsets`, and the position after all of them."""
         self._gaps: dict[int, int] = {}
         """Ranges of deleted records that follow fetched ones: the end of each, by its first offset."""
 
     @property
     def position(self) -> int:
         """The offset of the next record for the application."""
-        remaining_count = length_hint(self.left)
+        remaining_count = length_hint(self._unread)
         if not remaining_count:
             return self._gaps.get(self._end, self._end)
-        given_count = len(self._records) - remaining_count
-        return self._records[given_count - 1].offset + 1 if given_count else self._begin
+        given_count = len(self._offsets) - remaining_count
+        return self._offsets[given_count - 1] + 1 if given_count else self._begin
 
     @property
     def given_epoch(self) -> int | None:
         """Leader epoch of the record before `position`, if it is known."""
-        is_after_gap = self._end in self._gaps and not length_hint(self.left)
+        is_after_gap = self._end in self._gaps and not length_hint(self._unread)
         return None if is_after_gap or self._given_epoch == NO_EPOCH else self._given_epoch
 
     def expect_after(self, epoch: int) -> None:
@@ -103,7 +102,7 @@ class PartitionCursor:
     @property
     def has_data(self) -> bool:
         """Whether there are records or batches to give out."""
-        return bool(self._fetched) or length_hint(self.left) > 0
+        return bool(self._fetched) or length_hint(self._unread) > 0
 
     def is_stale(self, consumed: consumer_service_pb2.ConsumedPartition) -> bool:
         """Return whether this response comes from a leader with a lower epoch than one already seen.
@@ -188,17 +187,23 @@ class PartitionCursor:
     def _open_next(self) -> FetchedBatch:
         """Open the next batch. All records of the previous one have been given out."""
         batch = self._fetched[0]
-        records = batch.to_records()
+        records = open_records(batch)
         self._fetched.popleft()
         self._begin, self._end = self.position, batch.last_offset + 1
-        self._current, self._records, self.left = batch, records, iter(records)
+        self._current = batch
+        self.left, self._offsets, self._unread = records
         self._given_epoch = batch.leader_epoch
         return batch
 
+    def _give(self, records: list[Record]) -> None:
+        """Give these records out next, in place of those that are left."""
+        self.left, self._offsets, self._unread = OpenRecords.of(records)
+
     def _stand_at(self, position: int) -> None:
         """Drop the open batch and set the position. This exhausts its iterator, which others may hold."""
-        deque(self.left, maxlen=0)  # consumes the iterator
-        self._records, self.left, self._current = [], iter(()), None
+        deque(self._unread, maxlen=0)  # consumes the iterator
+        self._give([])
+        self._current = None
         self._begin = self._end = position
 
     def move(self, offset: int) -> list[FetchedBatch]:

@@ -73,15 +73,15 @@ class DeserializingCursor(PartitionCursor):
     def undecode(self) -> None:
         """Discard what was decoded of the open batch, because the consumer switches between decoded and raw records."""
         position = self.position
-        self._records, self.left = [], iter(())
+        self._give([])
         self._next = next((i for i, record in enumerate(self._raw) if record.offset >= position), len(self._raw))
         self._begin = self._end = position
         self._awaits_schema = False
 
     def _open_next(self) -> FetchedBatch:
         batch = super()._open_next()
-        self._raw, self._next = self._records, 0
-        self._records, self.left = [], iter(())
+        self._raw, self._next = list(self.left), 0
+        self._give([])
         self._end = self._begin
         return batch
 
@@ -104,7 +104,7 @@ class DeserializingCursor(PartitionCursor):
         except UndecodableRecordError:
             if not decoded_records:
                 raise
-        self._records, self.left = decoded_records, iter(decoded_records)
+        self._give(decoded_records)
         self._end = self._end_of_piece()
 
     def _end_of_piece(self) -> int:
@@ -119,7 +119,7 @@ class DeserializingCursor(PartitionCursor):
 
     def take_batch(self) -> tuple[FetchedBatch | None, FetchedBatch | None]:
         """See PartitionCursor. Batches are as they were fetched."""
-        if self._current is not None and not length_hint(self.left) and self._next < len(self._raw):
+        if self._current is not None and not length_hint(self._unread) and self._next < len(self._raw):
             rest_of_batch = self._current.from_offset(self._raw[self._next].offset)
             self._stand_at(rest_of_batch.last_offset + 1)
             return rest_of_batch, None

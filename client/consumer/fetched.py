@@ -1,26 +1,25 @@
 """A fetched batch. Its records are parsed when the application asks for them. Pure.
 
-A consumer spends most of its time creating record objects, so a C module does that if it was built. Without it, nearly
-all batches are read as columns: a list of all values and a list of all keys. The others are read record by record.
+A consumer spends most of its time on making record objects. So a batch is read as columns, which iterators join to
+records. Each record is made only when it is given out: an application that takes a few hundred at a time then never has
+so many at once that the garbage collector runs.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
-from typing import Any, Literal
+from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Headers, Record, TopicPartition
 from penstock.protocol.batch import InvalidBatchError, crc_of, header_of
-from penstock.protocol.columns import columns_of
-from penstock.protocol.compiled import read_records
+from penstock.protocol.columns import Columns, columns_of
 from penstock.protocol.compression import decompress
 from penstock.protocol.kafka_batch import HEADER_BYTES, check_kafka, header_of_kafka
-from penstock.protocol.kafka_records import KafkaRecords, text_headers_of
+from penstock.protocol.kafka_records import text_headers_of
 from penstock.protocol.payload import kafka_data, kafka_records
 from penstock.protocol.reasons import Reason
-from penstock.protocol.record_set import unrolled
 from penstock.protocol.transcoding import to_record_set
 from penstock.protocol.wire_format import Nesting, read_message
 from penstock.v1 import common_pb2
@@ -30,6 +29,23 @@ _RECORD_SET: Nesting = {1: {5: {}}}
 """The nesting of a RecordSet: its records (protobuf field 1), and their headers (field 5)."""
 new_record: Callable[..., Record] = tuple.__new__
 """Makes a Record from a tuple of its fields, in half the time of Record(...). The tuple must have all fields."""
+
+
+class OpenRecords(NamedTuple):
+    """Records that are given out one by one."""
+
+    left: Iterator[Record]
+    """Those that were not given out yet."""
+    offsets: Sequence[int]
+    """The offsets of all of them."""
+    unread: Iterator[object]
+    """An iterator over a list or a range, which advances with `left`. Its length hint is exactly how many are left."""
+
+    @classmethod
+    def of(cls, records: list[Record]) -> OpenRecords:
+        """Return them for records that are made already."""
+        left = iter(records)
+        return cls(left, [record.offset for record in records], left)
 
 
 class FetchedBatch:
@@ -67,51 +83,44 @@ class FetchedBatch:
 
         The offset of a record is base_offset plus its offset_delta.
         """
-        return self._parsed(self._data())
+        records = self._parsed(self._data()).records
+        if self._is_whole:
+            return records
+        return [record for record in records if self.base_offset + record.offset_delta >= self._start]
 
     def to_records(self) -> list[Record]:
         """Return the records from the position on. Raises LogDamagedError."""
-        data = self._data()
-        time_ms = self.append_time_ms if self._is_append_time else self.base_timestamp_ms
-        fields = self.topic, self.partition, self.base_offset, time_ms, None, None, (), self.leader_epoch
-        records = read_records(data, self.record_count, new_record(self.record_class, fields), not self._is_append_time)
-        if records is None:
-            return self._read_in_python(data)
-        return records if self._is_whole else [record for record in records if record.offset >= self._start]
+        return list(self._open().left)
 
-    def _read_in_python(self, data: bytes) -> list[Record]:
-        has_no_gaps = self.record_count == self.last_offset - self.base_offset + 1 and not self._is_append_time
-        columns = (
-            columns_of(data, self.record_count, self.base_timestamp_ms) if self._is_whole and has_no_gaps else None
-        )
-        if columns is None:
-            return self._convert_records(self._parsed(data))
-        keys, values, timestamp_runs = columns
-        count = self.record_count
+    def _columns(self) -> Columns:
+        """Parse all records. Raises LogDamagedError."""
+        return columns_of(self._data(), self._parsed)
+
+    def _open(self) -> OpenRecords:
+        offset_deltas, timestamp_deltas, keys, values, headers = self._columns()
+        offsets = _shifted(offset_deltas, self.base_offset)
+        unread = iter(offsets)
         fields = zip(
-            repeat(self.topic, count),
+            repeat(self.topic),
             repeat(self.partition),
-            range(self.base_offset, self.base_offset + count),
-            repeat(timestamp_runs[0][1]) if len(timestamp_runs) == 1 else unrolled(timestamp_runs, count),
-            keys or repeat(None),
+            unread,
+            self._times(timestamp_deltas),
+            keys,
             values,
-            repeat(()),
+            headers,
             repeat(self.leader_epoch),
             strict=False,
         )
-        return list(map(new_record, repeat(self.record_class), fields))
+        records = map(new_record, repeat(self.record_class), fields)
+        if self._is_whole:
+            return OpenRecords(records, offsets, unread)
+        return OpenRecords.of([record for record in records if record.offset >= self._start])
 
-    def _convert_records(self, records: Sequence[pb.Record]) -> list[Record]:
-        base, time_ms, epoch = self.base_offset, self._batch.base_timestamp_ms, self.leader_epoch
-        topic, partition, new, kind = self.topic, self.partition, new_record, self.record_class
-        appended_ms = self.append_time_ms if self._is_append_time else None
-        return [
-            new(kind, (topic, partition, base + record.offset_delta,
-                       time_ms + record.timestamp_delta_ms if appended_ms is None else appended_ms,
-                       record.key or _absent(record, "key"), record.value or _absent(record, "value"),
-                       _headers(record), epoch))
-            for record in records
-        ]  # fmt: skip
+    def _times(self, deltas: Sequence[int]) -> Iterable[int]:
+        if self._timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND:
+            return repeat(self.append_time_ms)
+        base_ms = self.base_timestamp_ms
+        return _shifted(deltas, base_ms) if any(deltas) else repeat(base_ms)
 
     def _data(self) -> bytes:
         """The serialized RecordSet. Raises LogDamagedError."""
@@ -123,20 +132,11 @@ class FetchedBatch:
         except (ValueError, KeyError) as error:
             raise self.damaged(f"its records cannot be decompressed: {error}") from error
 
-    def _parsed(self, data: bytes) -> Sequence[pb.Record]:
-        """Parse the records of the RecordSet from the position on. Raises LogDamagedError."""
+    def _parsed(self, data: bytes) -> pb.RecordSet:
         try:
-            records = read_message(pb.RecordSet, data, _RECORD_SET).records
+            return read_message(pb.RecordSet, data, _RECORD_SET)
         except DecodeError as error:
             raise self.damaged(f"its records cannot be parsed: {error}") from error
-        if self._is_whole:
-            return records
-        return [record for record in records if self.base_offset + record.offset_delta >= self._start]
-
-    @property
-    def _is_append_time(self) -> bool:
-        """Whether each record's timestamp is the time at which the leader appended the batch."""
-        return self._timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND
 
     @property
     def _is_whole(self) -> bool:
@@ -170,15 +170,15 @@ class FetchedBatch:
         return LogDamagedError(Reason.CORRUPT_BATCH, f"{where}: {why}", {"topic": self.topic})
 
 
-def _absent(record: pb.Record, field: Literal["key", "value"]) -> bytes | None:
-    """Return b"" for a field that is present and empty, None for one that is absent."""
-    return b"" if record.HasField(field) else None
+def _shifted(deltas: Sequence[int], base: int) -> Sequence[int]:
+    if isinstance(deltas, range):
+        return range(base + deltas.start, base + deltas.stop, deltas.step)
+    return [base + delta for delta in deltas]
 
 
-def _headers(record: pb.Record) -> Headers:
-    if not record.headers:
-        return ()
-    return [(header.key, header.value if header.HasField("value") else None) for header in record.headers]
+def open_records(batch: FetchedBatch) -> OpenRecords:
+    """Parse the records of a batch from the position on. Raises LogDamagedError."""
+    return batch._open()  # noqa: SLF001 - applications get batches, and this is not for them
 
 
 def fetched(partition: TopicPartition, stored: pb.StoredBatch, start: int, source: object) -> FetchedBatch:
@@ -211,33 +211,15 @@ class FetchedKafkaBatch(FetchedBatch):
         """See FetchedBatch."""
         return header_of_kafka(self._payload).base_timestamp_ms
 
-    def to_records(self) -> list[Record]:
-        """See FetchedBatch."""
+    def _columns(self) -> Columns:
         try:
             records = kafka_records(self._payload)
-            headers = {number: text_headers_of(encoded) for number, encoded in records.headers.items()}
+            headers: list[Headers] = [()] * len(records.keys)
+            for number, encoded in records.headers.items():
+                headers[number] = text_headers_of(encoded) or ()
         except InvalidBatchError as error:
             raise self.damaged(str(error)) from error
-        count = len(records.keys)
-        fields = zip(
-            repeat(self.topic, count),
-            repeat(self.partition),
-            [self.base_offset + delta for delta in records.offset_deltas],
-            self._times(records),
-            records.keys,
-            records.values,
-            _headers_by_record(headers, count) if headers else repeat(()),
-            repeat(self.leader_epoch),
-            strict=False,
-        )
-        all_records = list(map(new_record, repeat(self.record_class), fields))
-        return all_records if self._is_whole else [record for record in all_records if record.offset >= self._start]
-
-    def _times(self, records: KafkaRecords) -> "list[int] | repeat[int]":
-        if self._is_append_time:
-            return repeat(self.append_time_ms)
-        base_ms = self.base_timestamp_ms
-        return [base_ms + delta for delta in records.timestamp_deltas]
+        return Columns(records.offset_deltas, records.timestamp_deltas, records.keys, records.values, headers)
 
     def _data(self) -> bytes:
         try:
@@ -257,7 +239,3 @@ class FetchedKafkaBatch(FetchedBatch):
             check_kafka(self._payload)
         except InvalidBatchError as error:
             raise self.damaged(str(error)) from error
-
-
-def _headers_by_record(headers: dict[int, list[tuple[str, bytes | None]]], count: int) -> list[Headers]:
-    return [headers.get(number) or () for number in range(count)]

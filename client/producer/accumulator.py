@@ -11,24 +11,21 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from operator import is_not_none
 from typing import Any, NamedTuple, TypeAlias
 
 from penstock.client.errors import BufferFullError, InvalidRequestError, RecordTooLargeError, WrongTypeError
-from penstock.client.producer.collected import RECORD_MEMORY, RECORD_OVERHEAD
 from penstock.client.records import Headers
 from penstock.protocol.batch import NOT_STAMPED, BatchHeader
-from penstock.protocol.compiled import check_wanted
 from penstock.protocol.compression import compress
 from penstock.protocol.reasons import Reason
 from penstock.protocol.record_set import checked_content, checked_timestamp, encode_headers, encode_record_set, unrolled
 from penstock.v1 import record_pb2 as pb
 
-try:
-    check_wanted()
-    from penstock.client.producer.compiled_collected import BatchColumns, BufferMemory
-except ImportError:  # not built
-    from penstock.client.producer.collected import BatchColumns, BufferMemory
-
+RECORD_OVERHEAD = 26
+"""The most bytes that a record needs on the wire, without its key, value and headers."""
+RECORD_MEMORY = 128
+"""Bytes of memory for each record, without its content: for its entry in the batch and for its delivery."""
 HEADER_OVERHEAD = 14
 BATCH_OVERHEAD = 128
 """The most bytes that a batch needs on the wire, without its records."""
@@ -68,7 +65,7 @@ class RequestBatch(NamedTuple):
     sealed: EncodedBatch
 
 
-class PendingBatch(BatchColumns):
+class PendingBatch:
     """A batch of one partition. Its records are in `values`, `keys` and `headers`.
 
     Once it is closed, they are in `sealed`, or in `requests` if any of them has a request id.
@@ -81,16 +78,27 @@ class PendingBatch(BatchColumns):
         "full_bytes",
         "header_bytes",
         "headers",
+        "keys",
         "lane",
         "latest_ms",
+        "memory",
         "request_ids",
         "requests",
+        "room",
         "sealed",
         "stamp_runs",
+        "timestamp_ms",
+        "values",
+        "waiters",
     )
 
     def __init__(
-        self, memory: BufferMemory, lane: "PartitionBatchQueue", created_ms: float, deadline_ms: int, timestamp_ms: int
+        self,
+        memory: RecordAccumulator,
+        lane: PartitionBatchQueue,
+        created_ms: float,
+        deadline_ms: int,
+        timestamp_ms: int,
     ) -> None:
         self.memory = memory
         self.lane = lane
@@ -102,26 +110,54 @@ class PendingBatch(BatchColumns):
         """The request ids of the application, by the record's index."""
         self.requests: Sequence[RequestBatch] = ()
         self.full_bytes = self.room = lane.full_bytes
-        """The batch is full at `full_bytes`. `room` is how much of that is left."""
+        """The batch is full at `full_bytes`. `room` is how much of that is left; negative for one large record."""
         self.due = False
-        self.values = []
-        self.keys = None
+        self.values: list[bytes | None] = []
+        self.keys: list[bytes | None] | None = None
+        """None as long as no record has a key."""
         self.headers: dict[int, bytes] = {}
         """Serialized headers by the record's index, for records that have headers."""
         self.header_bytes = 0
         """The share of the headers in `size`."""
         self.timestamp_ms = timestamp_ms
+        """The timestamp of the last record."""
         self.latest_ms = timestamp_ms
         """The largest timestamp."""
         self.stamp_runs = [(0, timestamp_ms)]
         """Runs of equal timestamps: the index of the first record, and the timestamp."""
-        self.waiters = []
-        self.has_waiters = False
+        self.waiters: list[Waiter] = []
+        """For each record, in order: the future or callback that gets its result, or None."""
+
+    def add(self, key: bytes | None, value: bytes | None, timestamp_ms: int, waiter: object, /) -> bool:
+        """Add a record if it fits and needs no further checks: plain bytes, same timestamp. Return whether it did."""
+        keys, memory = self.keys, self.memory
+        if type(value) is not bytes or timestamp_ms != self.timestamp_ms or type(timestamp_ms) is not int:
+            return False
+        size = RECORD_OVERHEAD + len(value)
+        if key is not None:
+            if type(key) is not bytes or keys is None:
+                return False
+            size += len(key)
+        used = memory.used_bytes + size + RECORD_MEMORY
+        if size > self.room or used > memory.buffer_bytes:
+            return False
+        if keys is not None:
+            keys.append(key)
+        self.values.append(value)
+        self.waiters.append(waiter)
+        self.room -= size
+        memory.used_bytes = used
+        return True
 
     @property
     def record_count(self) -> int:
         """The number of records."""
         return len(self.waiters)
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether at least one waiter is not None."""
+        return any(map(is_not_none, self.waiters))
 
     @property
     def size(self) -> int:
@@ -153,7 +189,7 @@ class PartitionBatchQueue:
         self.closed: deque[PendingBatch] = deque()
 
 
-class RecordAccumulator(BufferMemory):
+class RecordAccumulator:
     """The producer's buffer, which collects records into batches. It reads `monotonic_ms` once for each batch."""
 
     def __init__(
@@ -213,8 +249,6 @@ class RecordAccumulator(BufferMemory):
             batch.keys.append(key)
         batch.values.append(value)
         batch.waiters.append(waiter)
-        if waiter is not None:
-            batch.has_waiters = True
         batch.room -= size
         batch.header_bytes += header_bytes
         self.used_bytes = used
@@ -261,7 +295,7 @@ class RecordAccumulator(BufferMemory):
         timestamp_ms: int,
         size: int,
     ) -> tuple[PendingBatch, bytes | None, bytes | None]:
-        """Validate a record that `BatchColumns.add` did not take. Return its batch, its key and its value."""
+        """Validate a record that `PendingBatch.add` did not take. Return its batch, its key and its value."""
         batch = lane.open
         if batch is not None and size > batch.room:
             batch = None

@@ -278,7 +278,7 @@ class DeliveryReporter:
         stamps = repeat(answer.append_time_ms) if append_time else batch.stamps
         topic, partition, epoch = batch.lane.topic, batch.lane.partition, answer.leader_epoch
         waiter_type: type = type(None)
-        is_callback = is_own = False
+        is_callback, new_context = False, self._context.copy
         fields = zip(repeat(topic), repeat(partition), offsets, stamps, repeat(epoch), strict=False)
         deliveries = map(_new_delivery, repeat(DuplicateDelivery if answer.duplicate else Delivery), fields)
         for waiter, delivery in zip(batch.waiters, deliveries, strict=False):
@@ -288,10 +288,10 @@ class DeliveryReporter:
                 waiter_type = type(waiter)
                 is_callback = callable(waiter) and not isinstance(waiter, asyncio.Future)
                 is_own = isinstance(waiter, FutureSetter)
+                new_context = self._context.copy if is_own else contexts.fresh_from(self._context)
             if is_callback:  # as in _call, without the cost of its call
                 try:
-                    context = self._context.copy() if is_own else contexts.fresh(self._context)
-                    if (result := context.run(waiter, delivery, None)) is not None:
+                    if (result := new_context().run(waiter, delivery, None)) is not None:
                         self._has_run("a delivery callback", result)
                 except _RAISED as raised:
                     self._log("a delivery callback raised", raised)

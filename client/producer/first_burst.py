@@ -9,8 +9,7 @@ that the error takes the same way.
 import asyncio
 from collections.abc import Iterable
 
-from penstock.client.producer.accumulator import PendingBatch
-from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.accumulator import RECORD_OVERHEAD, PendingBatch
 from penstock.client.producer.held_records import RECORD_MEMORY
 
 

@@ -14,8 +14,7 @@ from penstock.client.clock import Clock
 from penstock.client.errors import BufferFullError, RecordTooLargeError, RequestTimeoutError
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
-from penstock.client.producer.accumulator import Waiter
-from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.accumulator import RECORD_OVERHEAD, Waiter
 from penstock.client.producer.futures import forget_frames
 from penstock.client.producer.ledger import SingleRecord
 from penstock.client.producer.partitioner import TopicPartitioner

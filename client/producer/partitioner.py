@@ -9,8 +9,7 @@ import random
 from functools import lru_cache
 
 from penstock.client.errors import InvalidRequestError, UnknownPartitionError, UnknownTopicError
-from penstock.client.producer.accumulator import RecordAccumulator
-from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.accumulator import RECORD_OVERHEAD, RecordAccumulator
 from penstock.client.producer.produce_stream import PartitionSendQueue
 from penstock.protocol.keys import murmur2
 from penstock.protocol.reasons import Reason

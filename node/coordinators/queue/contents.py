@@ -1,7 +1,7 @@
 """Splits stored batches, in Kafka's format or Penstock's, into the records that a queue delivers as jobs. Pure."""
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import NamedTuple, TypeAlias
 
 from google.protobuf.message import DecodeError
@@ -9,13 +9,12 @@ from google.protobuf.message import DecodeError
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.coordinators.queue.messages import Headers
 from penstock.protocol.batch import NO_TIMESTAMP, InvalidBatchError
-from penstock.protocol.columns import columns_of
+from penstock.protocol.columns import read_columns
 from penstock.protocol.due_times import due_ms_of
 from penstock.protocol.kafka_batch import header_of_kafka, is_kafka
 from penstock.protocol.kafka_records import decode_some, text_headers_of
 from penstock.protocol.limits import MAX_JOB_BYTES, MAX_RECORDS_SIZE, NOT_BEFORE_HEADER
 from penstock.protocol.payload import kafka_data, record_set_data
-from penstock.protocol.record_set import unrolled
 from penstock.protocol.transcoding import PIECE_RECORDS, record_set_pieces
 from penstock.protocol.tuples import new
 from penstock.v1 import record_pb2
@@ -102,16 +101,9 @@ class BatchSplitter:
 
     def _record_set_rows(self, data: bytes) -> Iterator[list[_Row]]:
         # `record_set_pieces` splits only if it is told of more than PIECE_RECORDS records.
-        done, assumed_count = 0, self._count if len(data) <= _TRUSTED_BYTES else max(self._count, PIECE_RECORDS + 1)
-        for piece, count in record_set_pieces(data, assumed_count):
-            columns = columns_of(piece, count, 0, done) if count > 1 else None  # a fast path; None if it does not apply
-            if columns is None:
-                yield _rows_of(piece)
-            else:
-                keys: Sequence[bytes | None] = [None] * count if columns.keys is None else columns.keys
-                time_deltas = unrolled(columns.stamps, count)
-                yield list(zip(range(done, done + count), time_deltas, keys, columns.values, [()] * count, strict=True))
-            done += count
+        assumed_count = self._count if len(data) <= _TRUSTED_BYTES else max(self._count, PIECE_RECORDS + 1)
+        for piece, _ in record_set_pieces(data, assumed_count):
+            yield _rows_of(piece)
 
     def _contents(self, rows: list[_Row]) -> list[JobContent]:
         batch, base_ms, contents = self._batch, self._base_ms, []
@@ -141,20 +133,7 @@ def without_content(batch: StoredBatch, offset: int, problem: str) -> JobContent
 
 
 def _rows_of(piece: bytes) -> list[_Row]:
-    try:
-        records = record_pb2.RecordSet.FromString(piece).records
-    except DecodeError as error:
-        raise InvalidBatchError(f"the records of the batch are not readable: {error}") from error
-    return [
-        (
-            record.offset_delta,
-            record.timestamp_delta_ms,
-            record.key or (b"" if record.HasField("key") else None),
-            record.value or (b"" if record.HasField("value") else None),
-            [(one.key, one.value if one.HasField("value") else None) for one in record.headers] or (),
-        )
-        for record in records
-    ]
+    return list(zip(*read_columns(piece), strict=True))
 
 
 def invalid_delay_of(content: JobContent) -> str:

@@ -1,47 +1,157 @@
-"""Reads a serialized RecordSet as columns, which is much faster than reading record by record. Pure."""
+"""Reads the records of a RecordSet as columns: one list for each field. Pure.
 
-from itertools import groupby
+protobuf makes an object for each record that Python looks at, which costs more than all the parsing. So it also merges
+the records into one message (see columns.proto), which hands over a field of all records at once. That shows which
+record has which value only if all records have the field, or none. Any other field is read record by record.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import cached_property, partial
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import columns_pb2
-from penstock.protocol.record_set import encode_record_set
+from penstock.protocol.batch import InvalidBatchError
+from penstock.v1 import record_pb2 as pb
+
+MIN_MERGED_RECORDS = 16
+"""Fewer records are read faster one by one."""
+MAX_MERGED_RECORD_BYTES = 512
+"""So are records that are larger on average, because merging copies them."""
+
+type Header = tuple[str, bytes | None]
+type Contents = Sequence[bytes | None]
 
 
 class Columns(NamedTuple):
-    """Records that all have a value, and either all have a key or none has. Their offsets are 0, 1, 2 and so on."""
+    """The fields of some records, in the records' order. An absent key or value is None."""
 
-    keys: list[bytes] | None
-    """None if no record has a key."""
-    values: list[bytes]
-    stamps: list[tuple[int, int]]
-    """Runs of equal timestamps: index of the first record, timestamp in ms."""
+    offset_deltas: Sequence[int]
+    timestamp_deltas: Sequence[int]
+    keys: Contents
+    values: Contents
+    headers: Sequence[Sequence[Header]]
+    """For each record a list, or the empty tuple."""
 
 
-def columns_of(data: bytes, count: int, base_timestamp_ms: int, first: int = 0) -> Columns | None:
-    """Return keys, values and timestamps of a RecordSet with `count` records, or None if it does not fit columns.
+def read_columns(data: bytes) -> Columns:
+    """Return the fields of the records of a serialized RecordSet, whatever it has. Raises InvalidBatchError."""
+    try:
+        return columns_of(data, _known_fields)
+    except DecodeError as error:
+        raise InvalidBatchError(f"the records of the batch are not readable: {error}") from error
 
-    `first` is the offset of its first record, if it is a part of a set.
 
-    Columns do not show which record has which value, and which records have no timestamp. So this assumes the most
-    likely distribution, and accepts it only if encoding the result gives the same bytes.
+def _known_fields(data: bytes) -> pb.RecordSet:
+    record_set = pb.RecordSet.FromString(data)
+    record_set.DiscardUnknownFields()
+    return record_set
+
+
+def columns_of(data: bytes, parse: Callable[[bytes], pb.RecordSet]) -> Columns:
+    """Return the fields of the records of a serialized RecordSet. Raises the errors of `parse`.
+
+    No encoder writes an offset or a timestamp as a packed list. If `parse` keeps unknown fields, which is faster, then
+    the numbers of such a list may be taken for those of the records.
     """
+    record_set = parse(data)
+    if (merged := _merged_if_faster(record_set, data)) is not None:
+        return _MergedRecords(record_set, merged, partial(parse, data)).columns()
+    records = record_set.records[:]
+    return Columns(_offsets(records), _timestamps(records), _keys(records), _values(records), _headers(records))
+
+
+def _merged_if_faster(record_set: pb.RecordSet, data: bytes) -> columns_pb2.RecordColumns | None:
+    """Return the records as one message, or None if they are better read one by one."""
+    count = len(record_set.records)
+    if count < MIN_MERGED_RECORDS or len(data) > count * MAX_MERGED_RECORD_BYTES:
+        return None
+    if record_set.ByteSize() != len(data):  # a record may have a field twice, which would count for two records
+        return None
     try:
-        columns = columns_pb2.RecordSetColumns.FromString(data).records
-    except DecodeError:
+        return _merged(data)
+    except DecodeError:  # a broken packed list
         return None
-    keys, values, deltas = list(columns.key) or None, list(columns.value), list(columns.timestamp_delta_ms)
-    untimed = count - len(deltas)  # a delta of 0 is not written; those are the first records, because time moves on
-    if not values or len(values) != count or (keys and len(keys) != count) or untimed < 0:
-        return None
-    runs = [(0, base_timestamp_ms)] if untimed else []
-    begin = untimed
-    for delta, run in groupby(deltas):
-        runs.append((begin, base_timestamp_ms + delta))
-        begin += len(list(run))
-    following = (first, base_timestamp_ms)
-    try:
-        return Columns(keys, values, runs) if encode_record_set(values, keys, {}, runs, following) == data else None
-    except OverflowError:  # a time does not fit into 64 bits
-        return None
+
+
+def _merged(data: bytes) -> columns_pb2.RecordColumns:
+    return columns_pb2.RecordSetColumns.FromString(data).records
+
+
+class _MergedRecords:
+    """The records of a set, and the message that they are merged into. It uses up the set."""
+
+    def __init__(
+        self, record_set: pb.RecordSet, merged: columns_pb2.RecordColumns, parse_again: Callable[[], pb.RecordSet]
+    ) -> None:
+        self._record_set, self._merged, self._parse_again = record_set, merged, parse_again
+        self._count = len(record_set.records)
+
+    @cached_property
+    def _each(self) -> Sequence[pb.Record]:
+        return self._parse_again().records[:]
+
+    def columns(self) -> Columns:
+        keys, values = self._contents(self._merged.key, _keys), self._contents(self._merged.value, _values)
+        return Columns(self._offsets(), self._timestamps(), keys, values, self._headers())
+
+    def _contents(self, present: Sequence[bytes], read: Callable[[Sequence[pb.Record]], Contents]) -> Contents:
+        if not present:
+            return [None] * self._count
+        return present[:] if len(present) == self._count else read(self._each)
+
+    def _offsets(self) -> Sequence[int]:
+        """A zero is not written. Without gaps, only the first record has one."""
+        dense = range(self._count)
+        is_dense = self._merged.offset_delta[:] == list(dense[1:]) and not self._record_set.records[0].offset_delta
+        return dense if is_dense else _offsets(self._each)
+
+    def _timestamps(self) -> Sequence[int]:
+        """A zero is not written. As time moves on, the records that have one are usually the first."""
+        deltas = self._merged.timestamp_delta_ms[:]
+        zeros = self._count - len(deltas)
+        if zeros in (0, self._count) or (zeros > 0 and self._begins_with_zeros(zeros)):
+            return [0] * zeros + deltas
+        return _timestamps(self._each)
+
+    def _begins_with_zeros(self, count: int) -> bool:
+        del self._record_set.records[count:]
+        return not _merged(self._record_set.SerializeToString()).timestamp_delta_ms
+
+    def _headers(self) -> Sequence[Sequence[Header]]:
+        serialized = self._merged.headers
+        if not serialized:
+            return [()] * self._count
+        merged = columns_pb2.HeaderColumns.FromString(b"".join(serialized[:]))
+        if not len(merged.key) == len(merged.value) == len(serialized):
+            return _headers(self._each)
+        headers = list(zip(merged.key[:], merged.value[:], strict=True))
+        ends = accumulate([len(record.headers) for record in self._each], initial=0)
+        return [headers[start:end] or () for start, end in pairwise(ends)]
+
+
+def _offsets(records: Sequence[pb.Record]) -> list[int]:
+    return [record.offset_delta for record in records]
+
+
+def _timestamps(records: Sequence[pb.Record]) -> list[int]:
+    return [record.timestamp_delta_ms for record in records]
+
+
+def _keys(records: Sequence[pb.Record]) -> Contents:
+    return [record.key or (b"" if record.HasField("key") else None) for record in records]
+
+
+def _values(records: Sequence[pb.Record]) -> Contents:
+    return [record.value or (b"" if record.HasField("value") else None) for record in records]
+
+
+def _headers(records: Sequence[pb.Record]) -> list[Sequence[Header]]:
+    return [
+        [(header.key, header.value or (b"" if header.HasField("value") else None)) for header in headers[:]]
+        if (headers := record.headers)
+        else ()
+        for record in records
+    ]

@@ -12,7 +12,6 @@ __all__ = [
     "decline",
     "decline_to_write",
     "kafka_times",
-    "read_records",
     "read_tuple",
     "write_records",
     "write_tuple",
@@ -86,12 +85,6 @@ try:
     from penstock.protocol.compiled_messages import count_fields, read_tuple, write_tuple
 except ImportError:
     count_fields = read_tuple = write_tuple = decline_message
-
-try:
-    check_wanted()
-    from penstock.protocol.compiled_records import read_records
-except ImportError:
-    read_records = decline
 
 try:
     check_wanted()

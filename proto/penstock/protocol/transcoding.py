@@ -4,13 +4,11 @@ A batch may have so many records that converting them takes tens of ms. The piec
 them. Each function yields bytes that together are the records of the other form.
 """
 
-from collections.abc import Iterator, Sequence
-from itertools import repeat
-
-from google.protobuf.message import DecodeError
+from collections.abc import Iterator
+from itertools import compress
 
 from penstock.protocol.batch import InvalidBatchError
-from penstock.protocol.columns import columns_of
+from penstock.protocol.columns import read_columns
 from penstock.protocol.kafka_records import (
     KafkaRecords,
     decode_some,
@@ -18,7 +16,7 @@ from penstock.protocol.kafka_records import (
     encode_records,
     text_headers_of,
 )
-from penstock.protocol.record_set import TABLE_SIZE, encode_headers, unrolled
+from penstock.protocol.record_set import TABLE_SIZE, encode_headers
 from penstock.protocol.varints import read_varint, varint
 from penstock.v1 import record_pb2 as pb
 
@@ -80,7 +78,7 @@ def to_kafka_records(data: bytes, count: int) -> Iterator[bytes]:
     """Convert a RecordSet with `count` records. Raises InvalidBatchError."""
     done = 0
     for piece, size in record_set_pieces(data, count):
-        yield encode_records(_columns(piece, size, done))
+        yield encode_records(_kafka_records(piece, size))
         done += size
     if done != count:
         raise InvalidBatchError(f"the batch has {done} records, but its header says {count}")
@@ -109,38 +107,12 @@ def record_set_pieces(data: bytes, count: int) -> Iterator[tuple[bytes, int]]:
         yield data[begin:], records
 
 
-def _columns(data: bytes, count: int, first: int) -> KafkaRecords:
-    columns = columns_of(data, count, 0, first)
-    if columns is None:
-        return _each(data, count)
-    keys, values, runs = columns
-    return KafkaRecords(
-        range(first, first + count),
-        unrolled(runs, count),
-        list(repeat(None, count)) if keys is None else keys,
-        values,
-        {},
-    )
-
-
-def _each(data: bytes, count: int) -> KafkaRecords:
-    """Read records one by one."""
-    try:
-        records: Sequence[pb.Record] = pb.RecordSet.FromString(data).records
-    except DecodeError as error:
-        raise InvalidBatchError(f"the records of the batch are not readable: {error}") from error
-    if len(records) != count:
-        raise InvalidBatchError(f"the batch has {len(records)} records, but its header says {count}")
-    return KafkaRecords(
-        [record.offset_delta for record in records],
-        [record.timestamp_delta_ms for record in records],
-        [record.key or (b"" if record.HasField("key") else None) for record in records],
-        [record.value or (b"" if record.HasField("value") else None) for record in records],
-        {number: _kafka_headers(record) for number, record in enumerate(records) if record.headers},
-    )
-
-
-def _kafka_headers(record: pb.Record) -> bytes:
-    return encode_kafka_headers(
-        (header.key.encode(), header.value if header.HasField("value") else None) for header in record.headers
-    )
+def _kafka_records(data: bytes, count: int) -> KafkaRecords:
+    offset_deltas, timestamp_deltas, keys, values, headers = read_columns(data)
+    if len(keys) != count:
+        raise InvalidBatchError(f"the batch has {len(keys)} records, but its header says {count}")
+    encoded = {
+        number: encode_kafka_headers((name.encode(), content) for name, content in own)
+        for number, own in compress(enumerate(headers), headers)
+    }
+    return KafkaRecords(offset_deltas, timestamp_deltas, keys, values, encoded)

@@ -3,20 +3,17 @@
 import copy
 import gc
 import pickle
-from collections.abc import Iterator, Sequence
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.consumer import fetched as reading
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetched import fetched
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Record, TopicPartition
-from penstock.internal.v1 import columns_pb2
 from penstock.protocol.batch import BatchHeader, NewRecord, build, seal
-from penstock.protocol.compiled import decline, read_records
+from penstock.protocol.columns import MIN_MERGED_RECORDS
 from penstock.protocol.payload import to_kafka
 from penstock.v1 import common_pb2, consumer_service_pb2
 from penstock.v1 import record_pb2 as pb
@@ -30,16 +27,6 @@ headers = st.just(()) | st.lists(st.tuples(st.text(max_size=2), contents), max_s
 new_records = st.builds(NewRecord, contents, contents, st.integers(-5, 5), headers)
 plain_records = st.builds(NewRecord, st.none(), contents, st.integers(-5, 5), st.just(()))
 keyed_records = st.builds(NewRecord, contents, contents, st.integers(-5, 5), st.just(()))
-
-
-@pytest.fixture(scope="module", params=["compiled", "python"], autouse=True)
-def compiled(request: pytest.FixtureRequest) -> Iterator[None]:
-    """All tests run with the compiled module, and without it."""
-    if request.param == "compiled" and read_records is decline:
-        pytest.skip("not built: pip install --editable .")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(reading, "read_records", read_records if request.param == "compiled" else decline)
-        yield
 
 
 def stored_as(batch: pb.RecordBatch, last_offset: int, *, kafka: bool) -> pb.StoredBatch:
@@ -56,10 +43,12 @@ def stored_as(batch: pb.RecordBatch, last_offset: int, *, kafka: bool) -> pb.Sto
     st.sampled_from((pb.COMPRESSION_NONE, pb.COMPRESSION_ZSTD)),
     st.integers(0, 5),
     st.booleans(),
+    st.sampled_from((1, MIN_MERGED_RECORDS)),
 )
 def test_records_are_as_they_were_written(
-    written: Sequence[NewRecord], compression: pb.Compression.ValueType, skipped: int, kafka: bool
+    some: list[NewRecord], compression: pb.Compression.ValueType, skipped: int, kafka: bool, repeats: int
 ) -> None:
+    written = some * repeats
     expected = [
         Record(*HERE, BASE + n, new.timestamp_ms, new.key, new.value, list(new.headers) or (), 4)
         for n, new in enumerate(written)
@@ -107,30 +96,6 @@ def test_a_damaged_kafka_batch_is_refused() -> None:
         fetched(HERE, stored, BASE, None)
 
 
-@given(
-    st.lists(new_records, min_size=1, max_size=4),
-    st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=3),
-    st.integers(0, 3),
-)
-def test_whatever_the_bytes_are_compiled_code_reads_them_as_python_does_or_declines(
-    written: Sequence[NewRecord], changes: list[tuple[int, int]], missing: int
-) -> None:
-    data = bytearray(build(written).records)
-    for place, byte in changes:
-        data[place % len(data)] = byte
-    del data[len(data) - missing :]
-    like = Record(*HERE, BASE, 50, None, None, (), 4)
-    records = read_records(bytes(data), len(written), like, True)  # noqa: FBT003 - it takes positions only
-    if records is not None:
-        parsed = pb.RecordSet.FromString(bytes(data)).records
-        assert records == [
-            Record(*HERE, BASE + record.offset_delta, 50 + record.timestamp_delta_ms,
-                   record.key if record.HasField("key") else None, record.value if record.HasField("value") else None,
-                   [(h.key, h.value if h.HasField("value") else None) for h in record.headers] or (), 4)
-            for record in parsed
-        ]  # fmt: skip
-
-
 def test_a_record_is_a_named_tuple_however_it_was_made() -> None:
     batch = fetched(HERE, stored_as(build([NewRecord(b"k", b"v", 5)]), BASE, kafka=False), BASE, None)
     (record,) = batch.to_records()
@@ -142,23 +107,36 @@ def test_a_record_is_a_named_tuple_however_it_was_made() -> None:
             assert (key, value) == (b"k", b"v")
 
 
-def test_records_do_not_make_the_garbage_collector_slower() -> None:
-    """Where they are compiled: it visits what may be part of a cycle."""
-    batch = fetched(
-        HERE, stored_as(build([NewRecord(b"k", b"v", 5, [("a", None)])] * 2), BASE + 1, kafka=False), 0, None
-    )
-    plain = fetched(HERE, stored_as(build([NewRecord(b"k", b"v", 5)] * 2), BASE + 1, kafka=False), 0, None)
-    is_compiled = reading.read_records is not decline
-    assert [gc.is_tracked(record) for record in batch.to_records()] == [True, True]
-    assert [gc.is_tracked(record) for record in plain.to_records()] == [not is_compiled] * 2
+def reading(count: int) -> PartitionCursor:
+    """Return a cursor that has fetched one batch of this many records."""
+    batch = build([NewRecord(b"k", b"%d" % number, number // 7) for number in range(count)])
+    cursor = PartitionCursor(b"", HERE, BASE)
+    consumed = consumer_service_pb2.ConsumedPartition(batches=[stored_as(batch, BASE + count - 1, kafka=False)])
+    cursor.accept(consumed, None, check_crc=True)
+    return cursor
 
 
-def test_columns_have_the_fields_of_a_record() -> None:
-    def numbers(message: type[pb.Record] | type[columns_pb2.RecordColumns]) -> dict[str, int]:
-        return {field.name: field.number for field in message.DESCRIPTOR.fields}
+def test_a_record_is_made_only_when_it_is_given_out() -> None:
+    """Thousands of them at once would start the garbage collector."""
 
-    assert numbers(columns_pb2.RecordColumns) == numbers(pb.Record)
-    assert columns_pb2.RecordSetColumns.DESCRIPTOR.fields_by_name["records"].number == 1
+    def alive() -> int:
+        return sum(type(one) is Record for one in gc.get_objects())
+
+    cursor = reading(1000)
+    before = alive()
+    records, _ = cursor.take(10)
+    assert alive() - before <= len(records) == 10
+
+
+@pytest.mark.parametrize("count", [5, 100])
+def test_the_position_follows_who_holds_the_rest_of_a_batch_until_a_seek(count: int) -> None:
+    cursor = reading(count)
+    cursor.take(2)
+    left = cursor.left
+    assert next(left) == Record(*HERE, BASE + 2, 0, b"k", b"2", (), 4)
+    assert (cursor.position, cursor.has_data) == (BASE + 3, True)
+    cursor.move(BASE)
+    assert (list(left), cursor.position, cursor.has_data) == ([], BASE, False)
 
 
 def test_what_cannot_be_read_is_told_after_what_comes_before_and_is_not_skipped() -> None:

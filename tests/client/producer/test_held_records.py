@@ -16,7 +16,7 @@ from penstock.client import (
 )
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer import catch_up, held_records
-from penstock.client.producer.collected import RECORD_OVERHEAD
+from penstock.client.producer.accumulator import RECORD_OVERHEAD
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, topic_service_pb2

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/columns.proto\x12\x14penstock.internal.v1\"H\n\x10RecordSetColumns\x12\x34\n\x07records\x18\x01 \x01(\x0b\x32#.penstock.internal.v1.RecordColumns\"n\n\rRecordColumns\x12\x14\n\x0coffset_delta\x18\x01 \x03(\r\x12\x1a\n\x12timestamp_delta_ms\x18\x02 \x03(\x12\x12\x0b\n\x03key\x18\x03 \x03(\x0c\x12\r\n\x05value\x18\x04 \x03(\x0c\x12\x0f\n\x07headers\x18\x05 \x03(\x0c\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/columns.proto\x12\x14penstock.internal.v1\"H\n\x10RecordSetColumns\x12\x34\n\x07records\x18\x01 \x01(\x0b\x32#.penstock.internal.v1.RecordColumns\"n\n\rRecordColumns\x12\x14\n\x0coffset_delta\x18\x01 \x03(\r\x12\x1a\n\x12timestamp_delta_ms\x18\x02 \x03(\x12\x12\x0b\n\x03key\x18\x03 \x03(\x0c\x12\r\n\x05value\x18\x04 \x03(\x0c\x12\x0f\n\x07headers\x18\x05 \x03(\x0c\"+\n\rHeaderColumns\x12\x0b\n\x03key\x18\x01 \x03(\t\x12\r\n\x05value\x18\x02 \x03(\x0c\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,4 +36,6 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RECORDSETCOLUMNS']._serialized_end=132
   _globals['_RECORDCOLUMNS']._serialized_start=134
   _globals['_RECORDCOLUMNS']._serialized_end=244
+  _globals['_HEADERCOLUMNS']._serialized_start=246
+  _globals['_HEADERCOLUMNS']._serialized_end=289
 # @@protoc_insertion_point(module_scope)

@@ -23,7 +23,7 @@ class RecordSetColumns(_message.Message):
     """A second way to parse a serialized penstock.v1.RecordSet, which yields its fields as columns. `records` is singular
     here, so a parser merges all records into one message, whose repeated fields then list the records' values in
     order. A field that every record has, or none has, is read in one step. A field that only some have (a zero is not
-    written) must be read record by record. This message is never written. tests/client/consumer/test_fetched.py checks
+    written) must be read record by record. This message is never written. tests/protocol/test_columns.py checks
     that it matches RecordSet.
     """
 
@@ -84,3 +84,29 @@ class RecordColumns(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RecordColumns: _TypeAlias = RecordColumns  # noqa: Y015
+
+@_typing.final
+class HeaderColumns(_message.Message):
+    """Serialized penstock.v1.Header messages, joined and thereby merged."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def value(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        key: _abc.Iterable[_builtins.str] | None = ...,
+        value: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HeaderColumns: _TypeAlias = HeaderColumns  # noqa: Y015
