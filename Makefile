@@ -28,7 +28,7 @@ define ENVIRONMENT
 endef
 
 # One stamp an extra, which stands for the extras within it too. Installing again happens only when one of these has changed.
-COMPILED := proto/penstock/protocol client client/producer storage proto/penstock/protocol/http2
+COMPILED := proto/penstock/protocol client proto/penstock/protocol/http2
 INSTALLED := pyproject.toml requirements.lock setup.py $(wildcard $(COMPILED:=/*.[ch]))
 # C is optional. But a module that is older than its source must compile, or it would go on running the old code.
 OUTDATED = $(shell for module in $(wildcard $(COMPILED:=/*.so)); do find $${module%%.*}.c $(wildcard $(COMPILED:=/*.h)) -newer $$module 2>/dev/null; done)

@@ -1,4 +1,4 @@
-"""Builds the compiled modules, which make Penstock faster, and notes the commit. All else is in pyproject.toml.
+"""Builds the binding to nghttp2 and the module for signals, and notes the commit. All else is in pyproject.toml.
 
 The modules are optional: without a compiler, or with PENSTOCK_PURE=1, the package has only Python.
 With PENSTOCK_REQUIRE_COMPILED=1, the build fails if one of them cannot be built.

@@ -12,7 +12,7 @@ from benchmarks.common.machine import commit
 PROBE_TIMEOUT_S = 60.0
 _PROBE = """
 import importlib.util, json, os, sys, penstock.node.main
-compiled = importlib.util.find_spec("penstock.protocol.compiled_records") is not None
+compiled = importlib.util.find_spec("penstock.client.compiled_signals") is not None
 source = os.path.realpath(penstock.node.main.__file__)
 print(json.dumps({"source": source, "python": sys.version, "compiled": compiled}))
 """

@@ -211,7 +211,7 @@ def difference(was: str, now: str | None) -> str | None:
     """Say what a caller of the recorded kind would notice."""
     if now is None:
         return "is gone"
-    if "(" not in was or now == "def ":  # A compiled function does not tell its arguments, but its twin in Python does.
+    if "(" not in was:
         return None if now.partition(" ")[0] == was.partition(" ")[0] else f"was {was}, is {now}"
     if now.partition("(")[0] != was.partition("(")[0]:
         return f"was {was}, is {now}"

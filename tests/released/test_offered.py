@@ -152,8 +152,3 @@ def test_what_is_taken_away_is_noticed() -> None:
 )
 def test_which_signatures_take_the_calls_of_others(was: str, now: str, *, works: bool) -> None:
     assert (python_api.difference(f"def {was}", f"def {now}") is None) == works
-
-
-def test_a_compiled_function_counts_as_its_twin_in_python() -> None:
-    assert python_api.difference("def (a)", "def ") is None
-    assert python_api.difference("class (a)", "def ") is not None
