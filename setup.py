@@ -67,10 +67,6 @@ compiled = [
     Extension(name, [source], [PARTS], depends=HEADERS, py_limited_api=True, optional=not required)
     for name, source in {
         "penstock.protocol.compiled_records": "proto/penstock/protocol/compiled_records.c",
-        "penstock.protocol.compiled_record_set": "proto/penstock/protocol/compiled_record_set.c",
-        "penstock.protocol.compiled_headers": "proto/penstock/protocol/compiled_headers.c",
-        "penstock.protocol.compiled_messages": "proto/penstock/protocol/compiled_messages.c",
-        "penstock.storage.compiled_appends": "storage/compiled_appends.c",
         "penstock.protocol.http2.compiled_session": "proto/penstock/protocol/http2/compiled_session.c",
         "penstock.client.producer.compiled_collected": "client/producer/compiled_collected.c",
         "penstock.client.compiled_signals": "client/compiled_signals.c",

@@ -17,19 +17,16 @@ The numbered rules are those of docs/internals/replication-rules.md.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise, takewhile
-from typing import Any
-
-import google_crc32c
 
 from penstock.protocol.batch import NO_PRODUCER
-from penstock.protocol.compiled import check_wanted
+from penstock.protocol.tuples import new
 from penstock.storage import layout
 from penstock.storage.compaction import begin_at
 from penstock.storage.errors import AppendFailedError, StaleCompactionError
 from penstock.storage.layout import BatchHead, BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import ProducerStateTable, state_before
-from penstock.storage.producers import ProducerBatch, ProducerState, advance
+from penstock.storage.producers import advance
 from penstock.storage.refusals import between_batches, check_cut
 from penstock.storage.repair import aborts_in
 from penstock.storage.rows import ChecksummedRows
@@ -59,13 +56,12 @@ def append_batches(
     added: Memtable, producers: ProducerStateTable, row: LogRow, batches: tuple[LogBatch, ...]
 ) -> tuple[LogRow, list[BatchRow]]:
     """Append batches that `check_append` has accepted, and return their rows too. `added` gets epochs and aborts."""
-    data, state = row.data, row.state
-    position, epoch, rewritten_end = row.end_position, state.last_epoch, row.rewritten_end
-    record_count, transactions = state.record_count, row.open
+    log_key, data, state, position, rewritten_end, cuts, transactions = row
+    start, end, high_watermark, epoch, acted_epoch, size, first, record_count, cleaned, tombstones = state
     rows: list[BatchRow] = []
     for batch in batches:
         base_offset, last_offset, leader_epoch, _, header, payload, _ = batch
-        key = layout.offset_key(data, base_offset)
+        key = layout.OFFSET_KEY.pack(data, base_offset)
         undo = b""
         if header.producer_id != NO_PRODUCER:
             if header.transactional:
@@ -76,26 +72,27 @@ def append_batches(
         if leader_epoch != epoch:
             added.epochs.append((leader_epoch, base_offset, epoch))
             epoch = leader_epoch
-        count = header.record_count
+        count, end = header.record_count, last_offset + 1
         record_count += count
-        if base_offset + count <= last_offset:  # compaction on the leader has removed records from it
-            rewritten_end = last_offset + 1
+        if base_offset + count < end:  # compaction on the leader has removed records from it
+            rewritten_end = end
         position += layout.BATCH_ROW_BYTES + len(payload)
-    end = batches[-1].last_offset + 1 if batches else state.log_end_offset
-    size = state.size_bytes + position - row.end_position
-    # This is the hot path, and _replace is slow.
-    start, _, high_watermark, _, acted_epoch, _, first, _, cleaned, tombstones = state
-    state = LogState(start, end, high_watermark, epoch, acted_epoch, size, first, record_count, cleaned, tombstones)
-    return LogRow(row.key, data, state, position, rewritten_end, row.cuts, transactions), rows
+    size += position - row.end_position
+    state = new(
+        LogState, (start, end, high_watermark, epoch, acted_epoch, size, first, record_count, cleaned, tombstones)
+    )
+    return new(LogRow, (log_key, data, state, position, rewritten_end, cuts, transactions)), rows
 
 
 def _advance_producer(added: Memtable, producers: ProducerStateTable, data: int, batch: LogBatch) -> bytes:
     """Add the batch to its producer's state. Return the undo data."""
-    producer_id = batch.header.producer_id
-    replaced = producers.get(data, producer_id)
-    added.new_producers += replaced is None
-    state = advance(replaced, batch.header, batch.base_offset, batch.append_time_ms, batch.last_offset)
-    producers.set(data, producer_id, state)
+    base_offset, last_offset, _, append_time_ms, header, _, _ = batch
+    replaced = producers.get(data, header.producer_id)
+    if replaced is None:
+        added.new_producers += 1
+    state = producers.changed[data, header.producer_id] = advance(
+        replaced, header, base_offset, append_time_ms, last_offset
+    )
     return layout.pack_undo(replaced, state)
 
 
@@ -275,41 +272,6 @@ def checkpoint(row: LogRow, asked: int) -> LogRow:
     if high_watermark <= row.state.high_watermark:
         return row
     return row._replace(state=row.state._replace(high_watermark=high_watermark))
-
-
-# ---- the fast path
-#
-# Nearly all writes are "usual" appends: they continue a log in its epoch, by known producers. C code makes their rows.
-#
-# It declines all other appends, and is not used if nothing was compiled (setup.py). `append_batches` does the same for
-# every append, and is the reference: tests/storage/test_usual_appends.py compares the resulting stores.
-
-# The types and the CRC function for the C code.
-_TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
-
-
-def decline(row: object, leader_epoch: int, batches: object, changed: object, cache: object, tools: object, /) -> Any:
-    """Stand in for the compiled `prepare_append`, and decline every append by returning None.
-
-    Otherwise that function returns the log's new row, the keys and rows of the batches, and the producers that change.
-    """
-    del row, leader_epoch, batches, changed, cache, tools
-
-
-try:
-    check_wanted()
-    from penstock.storage.compiled_appends import prepare_append
-except ImportError:
-    prepare_append = decline
-
-
-def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> tuple[LogRow, list[BatchRow]] | None:
-    """Return the log's new row and the batches' rows. Return None, with nothing changed, if the append is unusual."""
-    prepared = prepare_append(row, write.leader_epoch, write.batches, producers.changed, producers.cache, _TOOLS)
-    if prepared is None:
-        return None
-    producers.changed |= prepared[2]  # `prepared` has the three values that `decline` lists
-    return prepared[0], prepared[1]
 
 
 # ---- staged seeds

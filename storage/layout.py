@@ -212,9 +212,14 @@ def unseal(key: bytes, row: "bytes | memoryview") -> bytes:
 def pack_batch(key: bytes, batch: LogBatch, position: int, undo: bytes, tombstones_since_ms: int = NO_TIME) -> bytes:
     """Return the head of a batch's row, with its undo data. The payload follows it."""
     _, last_offset, leader_epoch, append_time_ms, header, payload, timestamp_type = batch
-    leading = (position, google_crc32c.value(payload), last_offset, leader_epoch)
-    times = (append_time_ms, timestamp_type, tombstones_since_ms)
-    return seal(key, _BATCH.pack(*leading, *times, *header, len(payload), len(undo)) + undo)
+    compression, count, size, base_ms, max_ms, producer_id, epoch, sequence, transactional, control = header
+    fixed = _BATCH.pack(
+        position, google_crc32c.value(payload), last_offset, leader_epoch,
+        append_time_ms, timestamp_type, tombstones_since_ms,
+        compression, count, size, base_ms, max_ms, producer_id, epoch, sequence, transactional, control,
+        len(payload), len(undo),
+    )  # fmt: skip
+    return seal(key, fixed + undo)
 
 
 def split_row(key: bytes, row: bytes) -> BatchRow:

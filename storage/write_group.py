@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 
 from penstock.protocol.tuples import new
 from penstock.storage import changes, layout, repair
-from penstock.storage.changes import perform_usual, rewrite
+from penstock.storage.changes import rewrite
 from penstock.storage.errors import (
     AppendFailedError,
     DamagedBlockError,
@@ -107,19 +107,8 @@ class WriteGroup:
         self._staged = store.staged
 
     def perform_all(self, writes: Sequence[Write]) -> list[Outcome]:
-        """Perform writes in order. While no write has failed, ordinary appends take a fast path."""
-        outcomes: list[Outcome] = []
-        logs, committed_rows, producers = self._logs, self._former, self._producers
-        for write in writes:
-            if type(write) is Append and not (self.failed or self._dropped or self._refused):
-                log = write.log
-                row = logs.get(log.local) or committed_rows.get(log.local)
-                if row is not None and (usual := perform_usual(row, write, producers)) is not None:
-                    self._appended(write, *usual)
-                    outcomes.append(new(Outcome, (write, log, None)))
-                    continue
-            outcomes.append(self.perform(write))
-        return outcomes
+        """Perform writes in order."""
+        return [self.perform(write) for write in writes]
 
     def perform(self, write: Write) -> Outcome:
         """Perform one write. If it is refused, nothing changes."""
@@ -132,7 +121,7 @@ class WriteGroup:
             if failed_log is not None:
                 self.failed.add(failed_log.local)
             return Outcome(write, failed_log, error)
-        return Outcome(write, log, None)
+        return new(Outcome, (write, log, None))
 
     def bypass_journal(self) -> None:
         """Send all performed writes to the state store instead of the journal."""
@@ -191,8 +180,9 @@ class WriteGroup:
             if memtable is None:
                 memtable = memtables[row.data] = Memtable(local, committed_rows[local], group)
             journaled[row.data] = memtable
-            if local in self._added:
-                memtable.extend(self._added[local])
+            added = self._added.get(local)
+            if added is not None and (added.new_producers or added.epochs or added.aborts):
+                memtable.extend(added)
                 store.show_producer_counts([row.data])
             if local in batches:
                 size = row.end_position - committed_rows[local].end_position
@@ -269,15 +259,13 @@ class WriteGroup:
         changes.check_append(write, row.state)
         if self._refused is not None and not (self._reserve and self._reserve.take(write)):
             raise self._refused
-        added = self._added.setdefault(write.log.local, Memtable(write.log.local, row))
-        self._appended(write, *changes.append_batches(added, self._producers, row, write.batches))
-        return write.log
-
-    def _appended(self, write: Append, row: LogRow, batches: list[BatchRow]) -> None:
-        local = write.log.local
-        self._logs[local] = row
+        log, local = write.log, write.log.local
+        if (added := self._added.get(local)) is None:
+            added = self._added[local] = Memtable(local, row)
+        self._logs[local], batches = changes.append_batches(added, self._producers, row, write.batches)
         self._batches.setdefault(local, []).extend(batches)
         self._records.append((local, RECORD.pack(APPEND, local, write.leader_epoch, len(batches)), batches))
+        return log
 
     def _change_row(self, log: Log, row: LogRow, kind: int, leader_epoch: int, offset: int) -> Log:
         if row is not self._row(log):

@@ -39,7 +39,6 @@ COMPUTING = (
     "simulation/test_lasting.py",
     "simulation/test_outcomes.py",
     "simulation/test_publishing.py",
-    "simulation/test_python_twins.py",
     "simulation/test_members.py",
     "simulation/test_mirror.py",
     "simulation/test_move_goals.py",

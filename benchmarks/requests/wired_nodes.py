@@ -15,7 +15,7 @@ from typing import Any
 
 from penstock.node.coordinators.transaction.owners import NO_OWNERS
 from penstock.node.partitions.replicas import ReplicaManager, ReplicaManagerDependencies, ReplicationOptions
-from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
+from penstock.node.partitions.replication.wire import read_request, read_response
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.counters import NodeCounters
 from penstock.node.requests.locator import PartitionLocator
@@ -75,7 +75,7 @@ class Channel:
         return self._replicate
 
     def _replicate(self) -> Wire:
-        client, server = wires(REQUESTS.read, RESPONSES.read)
+        client, server = wires(read_request, read_response)
         self._tasks.append(asyncio.create_task(self._replicas.source.replicate(None, server)))
         return client
 

@@ -21,7 +21,6 @@ from penstock.protocol.batch import (
     check_record_batch,
     read,
 )
-from penstock.protocol.compiled import decline_times, kafka_times
 from penstock.protocol.compression import decompress
 from penstock.protocol.copied_batch import with_request_stamp
 from penstock.protocol.errors import PenstockError
@@ -149,9 +148,9 @@ def _refuse_wrong(topic: TopicInfo, keys: Column, values: Column, schemas: Schem
 # ---- Checks of what producers send
 
 RECORDS_IN_LOOP_BYTES = 256 * 1024
-"""The size of a Kafka batch up to which `admit_kafka` is quick."""
+"""The size of a compressed Kafka batch up to which `admit_kafka` is quick."""
 UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
-"""The same limit for the size after decompression."""
+"""The same limit for the size after decompression, and for a batch that is not compressed."""
 
 Schemas = Callable[[], SchemaRegistryImage]
 
@@ -188,54 +187,53 @@ def admit_kafka(
 ) -> tuple[BatchHeader, bytes]:
     """Check a whole Kafka batch of a client as `admit` does, and return its header and the payload to be stored.
 
-    It reads the records, and corrects their offsets and the largest timestamp. That takes long for large batches: above
-    RECORDS_IN_LOOP_BYTES call it in a thread. If the records exceed `unpacked_bytes` after decompression, or
+    It reads the records, and corrects their offsets and the largest timestamp. That takes long for large batches: call
+    it in a thread unless `is_quick_to_admit`. If the records exceed `unpacked_bytes` after decompression, or
     MAX_COMPACTED_RECORDS_SIZE if the topic `reads_records`, it raises INVALID_BATCH. The batch must be appended with
     this `now_ms`, because the payload states it if the topic has append times.
     """
     header, payload = _parsed_kafka(batch, topic)
-    if topic.config.reads_records:
+    reads_records = topic.config.reads_records
+    if reads_records:
         unpacked_bytes = min(unpacked_bytes, MAX_COMPACTED_RECORDS_SIZE)
-    with _named():
-        data = kafka_data(payload, unpacked_bytes)
-        survey = survey_records(header, data)
-        check_times(topic, survey.smallest_ms, survey.largest_ms, now_ms)
-        if not survey.is_numbered:
-            payload = renumbered(header, data)
+    try:  # this is the hot path, and `_named` is slow
+        if header.compression == record_pb2.COMPRESSION_NONE and len(payload) <= unpacked_bytes:
+            data, start = payload, HEADER_BYTES  # the records are not copied
+        else:
+            data, start = kafka_data(payload, unpacked_bytes), 0
+        smallest_ms, largest_ms, is_numbered = survey_records(header, data, start)
+        check_times(topic, smallest_ms, largest_ms, now_ms)
+        if not is_numbered:
+            payload = renumbered(header, data[start:])
             check_size(topic, PREFIX_BYTES + len(payload))
-            data = kafka_data(payload, unpacked_bytes)
-        _check_kafka_content(topic, header, data, schemas)
-    return _timed(topic, header, payload, survey.largest_ms, now_ms)
-
-
-def admit_usual_kafka(
-    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int, believes: Callable[[int], bool]
-) -> tuple[BatchHeader, bytes] | None:
-    """Do as `admit_kafka`, quickly at any size. None: call that instead.
-
-    Where reading the records takes much longer than storing them, they are not read. The header is then believed if
-    `believes` says so for a batch of this size, and it gives no reason for doubt.
-    """
-    is_costly = _is_costly_to_read(batch)
-    if topic.config.reads_records or (is_costly and not believes(len(batch))):
-        return None
-    header, payload = _parsed_kafka(batch, topic)
-    times: tuple[int, int] | None = header.base_timestamp_ms, header.max_timestamp_ms
-    if not is_costly:
-        times = kafka_times(payload, HEADER_BYTES, header.record_count, header.base_timestamp_ms)
-    elif _has_doubtful_times(topic, header, now_ms):
-        return None
-    if times is None:
-        return None
-    smallest_ms, largest_ms = times
-    check_times(topic, smallest_ms, largest_ms, now_ms)
-    if largest_ms == header.max_timestamp_ms and topic.config.timestamp_type != common.TIMESTAMP_TYPE_APPEND:
-        return header, payload
+            data, start = kafka_data(payload, unpacked_bytes), 0
+        if reads_records:
+            _check_kafka_content(topic, header, data[start:], schemas)
+    except InvalidBatchError as error:
+        raise _refused(error) from error
     return _timed(topic, header, payload, largest_ms, now_ms)
 
 
-def _is_costly_to_read(batch: "bytes | bytearray | memoryview") -> bool:
-    return kafka_times is decline_times or is_compressed(batch)
+def is_quick_to_admit(batch: "bytes | bytearray | memoryview") -> bool:
+    """Whether `admit_kafka` may run on the event loop, if it is given UNPACKED_IN_LOOP_BYTES."""
+    return len(batch) <= RECORDS_IN_LOOP_BYTES or (len(batch) <= UNPACKED_IN_LOOP_BYTES and not is_compressed(batch))
+
+
+def admit_unread_kafka(
+    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int, believes: Callable[[int], bool]
+) -> tuple[BatchHeader, bytes] | None:
+    """Do as `admit_kafka` for a compressed batch, quickly at any size. None: call that instead.
+
+    Decompressing the records takes much longer than storing them, so they are not read. The header is believed if
+    `believes` says so for a batch of this size, and it gives no reason for doubt.
+    """
+    if not is_compressed(batch) or topic.config.reads_records or not believes(len(batch)):
+        return None
+    header, payload = _parsed_kafka(batch, topic)
+    if _has_doubtful_times(topic, header, now_ms):
+        return None
+    check_times(topic, header.base_timestamp_ms, header.max_timestamp_ms, now_ms)
+    return _timed(topic, header, payload, header.max_timestamp_ms, now_ms)
 
 
 def _has_doubtful_times(topic: TopicInfo, header: BatchHeader, now_ms: int) -> bool:

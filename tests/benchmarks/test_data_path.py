@@ -9,8 +9,7 @@ import pytest
 
 pytestmark = pytest.mark.long
 
-pytest.importorskip("penstock.protocol.compiled_messages", reason="without compiled code, Python reads each message")
-MOST_CALLS = 132
+MOST_CALLS = 155
 
 
 def test_a_small_batch_takes_few_calls_of_python_functions(tmp_path):

@@ -209,10 +209,10 @@ def test_the_wheel_alone_runs_a_node_and_fails_its_check_without_a_module(wheel:
     done = check(tmp_path)
     assert done.returncode == 0, done.stderr
     assert all(f"loaded {tmp_path / name}" in done.stdout for name in compiled(wheel))
-    (tmp_path / "penstock/storage/compiled_appends.abi3.so").unlink()
+    (tmp_path / "penstock/protocol/http2/compiled_session.abi3.so").unlink()
     done = check(tmp_path)
     assert done.returncode == 1
-    assert "No module named 'penstock.storage.compiled_appends'" in done.stderr
+    assert "No module named 'penstock.protocol.http2.compiled_session'" in done.stderr
 
 
 def test_without_its_dependencies_the_chaos_suite_says_what_to_install() -> None:

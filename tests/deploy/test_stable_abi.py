@@ -28,9 +28,7 @@ READ = """
 """Macros whose code is right for 3.11 in the headers of later versions too. Read those before you add one."""
 USE = """
 import sys
-import compiled_appends, compiled_headers, compiled_messages
 from compiled_collected import BatchColumns, BufferMemory
-from compiled_record_set import write_records
 from compiled_records import read_records
 
 one, memory = BatchColumns(), BufferMemory()
@@ -42,10 +40,9 @@ def use():
     taken = {one.add(None, b"x", 0, None) for _ in range(100)}
     assert taken == {True, False}
     one.values, one.waiters = [], []
-    (record,) = read_records(write_records([b"value"], None, {}, [(0, 0)], 0, 0), 1, like, True)
+    (record,) = read_records(bytes.fromhex("0a072205") + b"value", 1, like, True)
     assert b"value" in record
     assert read_records(b"", 1, like, True) is read_records(b"\\xff\\xff", 1, like, True) is None
-    assert write_records((), None, {}, [], 0, 0) is None
 
 def counts():
     return [sys.getrefcount(each) for each in (None, True, False)]

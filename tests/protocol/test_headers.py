@@ -1,28 +1,30 @@
-"""The compiled check of batches lets pass only what Python's does, and reads the same header."""
+"""The quick ways through a batch give what the plain ones give: protobuf's parser, and a reader of single records."""
 
 import contextlib
 import random
-import struct
-from functools import partial
 from unittest import mock
 
-import google_crc32c
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
+from kafka.record.util import decode_varint
 
-from penstock.protocol import batch, compiled, kafka_batch, kafka_survey
-from penstock.protocol.batch import BatchHeader, InvalidBatchError, check_record_batch, parse, serialized_head
+from penstock.protocol import batch, kafka_survey
+from penstock.protocol import payload as payloads
+from penstock.protocol.batch import (
+    BatchHeader,
+    InvalidBatchError,
+    check_record_batch,
+    serialized_head,
+    split,
+)
 from penstock.protocol.empty_batch import EMPTY_HEADER
-from penstock.protocol.kafka_batch import kafka_prefix, parse_kafka
+from penstock.protocol.kafka_batch import seal_kafka
 from penstock.protocol.kafka_records import KafkaRecords, encode_kafka_headers, encode_records
+from penstock.protocol.kafka_survey import survey_records
+from penstock.protocol.wire_format import check_encoding
+from penstock.v1.record_pb2 import RecordBatch
 from tests.protocol.changed import changed
-from tests.protocol.leaks import check_for_leaks
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(compiled.checked_header is compiled.decline_header, reason="pip install --editable ."),
-]
+pytestmark = pytest.mark.long
 USUAL = BatchHeader(1, 3, 50, 1_700_000_000_000, 1_700_000_000_009, 7, 2, 40, transactional=False, control=False)
 ODD = {
     "compression": (0, 2, 5, 6),
@@ -43,85 +45,126 @@ def drawn(rng: random.Random) -> tuple[BatchHeader, bytes]:
     return header, rng.randbytes(rng.choice((0, 1, 200, 300)))
 
 
-def as_kafka(header: BatchHeader, records: bytes, rng: random.Random) -> bytes:
-    attributes = (header.compression - 1) & 7 | header.transactional << 4 | header.control << 5
-    attributes |= rng.choice((0, 0, 0, 0, 0, 0x08, 0x40, 0x8000))
-    last_delta = header.record_count - rng.choice((1, 1, 1, 1, 0, 2))
-    stamp = (header.producer_id, header.producer_epoch & 0xFFFF, header.base_sequence)
-    fields = (attributes, last_delta & 0xFFFFFFFF, *header[3:5], *stamp, header.record_count)
-    covered = struct.pack(">HIqqqHiI", *fields) + records
-    return struct.pack(">BI", 2, google_crc32c.value(covered)) + covered
+def outcome(check, *arguments):
+    with contextlib.suppress(InvalidBatchError):
+        return check(*arguments)
+    return None
 
 
-def test_record_batches() -> None:
-    rng, passed, refused = random.Random(1), 0, 0
+def drawn_payloads(seed: int):
+    rng = random.Random(seed)
     for _ in range(5_000):
         header, records = drawn(rng)
         payload = serialized_head(header, records) + records
-        payload = changed(payload, rng) if rng.random() < 0.4 else payload
-        expected = None
-        with contextlib.suppress(InvalidBatchError):
-            expected, _ = parse(payload)
-        found = compiled.checked_header(payload, BatchHeader, google_crc32c.extend)
-        assert found is None or repr(found) == repr(expected)
-        passed, refused = passed + (found is not None), refused + (expected is None)
-    assert min(passed, refused) > 500
+        yield changed(payload, rng) if rng.random() < 0.5 else payload
 
 
-def test_kafkas_batches() -> None:
-    rng, passed, refused = random.Random(2), 0, 0
-    for _ in range(5_000):
-        payload = as_kafka(*drawn(rng), rng)
-        payload = changed(payload, rng) if rng.random() < 0.2 else payload
-        expected = None
-        in_python = mock.patch.object(kafka_batch, "checked_kafka_header", compiled.decline_header)
-        with in_python, contextlib.suppress(InvalidBatchError):
-            expected, _ = parse_kafka(kafka_prefix(0, 0, len(payload)) + payload)
-        found = compiled.checked_kafka_header(payload, BatchHeader, google_crc32c.extend)
-        assert repr(found) == repr(expected) or (found is None and expected.control)
-        passed, refused = passed + (found is not None), refused + (expected is None)
-    assert min(passed, refused) > 500
+def test_a_batch_is_split_only_if_all_libraries_read_it_alike() -> None:
+    taken = 0
+    for payload in drawn_payloads(1):
+        if (parts := split(payload)) is not None:
+            head, records = parts
+            check_encoding(payload)
+            head.records = bytes(records)
+            assert head == RecordBatch.FromString(payload)
+            taken += 1
+    assert 2_000 < taken < 4_500
 
 
-def test_a_usual_batch_needs_no_python() -> None:
-    with mock.patch.object(batch, "parse", None):
-        assert check_record_batch(serialized_head(USUAL, b"records") + b"records") == USUAL
+@pytest.mark.parametrize(("module", "check"), [(batch, check_record_batch), (payloads, payloads.check_payload)])
+def test_splitting_changes_no_outcome(module, check, monkeypatch) -> None:
+    monkeypatch.setattr(payloads, "COPIED_BYTES", 0)
+    found = [outcome(check, payload) for payload in drawn_payloads(2)]
+    monkeypatch.setattr(module, "split", lambda _: None)
+    assert found == [outcome(check, payload) for payload in drawn_payloads(2)]
+    assert 500 < found.count(None) < 4_500
+
+
+@pytest.mark.parametrize("size", [0, 7, 128, 20_000, 3_000_000])
+def test_the_records_of_a_usual_batch_are_not_copied(size: int) -> None:
+    payload = serialized_head(USUAL, bytes(size)) + bytes(size)
+    head, records = split(payload)
+    assert (head.records, len(records)) == (b"", size)
+    assert records.obj is payload
+    assert check_record_batch(payload) == payloads.check_payload(payload) == USUAL
 
 
 def test_kafkas_form_is_no_record_batch() -> None:
     with pytest.raises(InvalidBatchError):
-        check_record_batch(as_kafka(USUAL, b"records", random.Random(1)))
+        check_record_batch(seal_kafka(USUAL, 2, b"records"))
 
 
-@pytest.mark.parametrize("size", [10, 1_000])
-def test_nothing_is_kept(size: int) -> None:
-    native, kafkas = serialized_head(USUAL, bytes(size)) + bytes(size), as_kafka(USUAL, bytes(size), random.Random(1))
-    for check in (compiled.checked_header, compiled.checked_kafka_header):
-        for payload in (native, native[:-1] + b"x", kafkas, kafkas + b"x"):
-            check_for_leaks(partial(check, payload, BatchHeader, google_crc32c.extend), payload)
+def plainly_surveyed(data: bytes, count: int, base_ms: int):
+    """Read each record with kafka-python's varints. Return None if the records are malformed."""
+    at, times, offsets = 0, [], []
+
+    def number() -> int:
+        nonlocal at
+        found, at = decode_varint(data, at)
+        return found
+
+    def skip_content() -> int:
+        nonlocal at
+        size = number()
+        at += max(0, size)
+        return size
+
+    try:
+        for _ in range(count):
+            size = number()
+            end, at = at + size, at + 1
+            times.append(base_ms + number())
+            offsets.append(number())
+            skip_content(), skip_content()
+            headers = number()
+            if headers < 0 or any((skip_content(), skip_content())[0] < 0 for _ in range(headers)) or at != end:
+                return None
+    except IndexError, ValueError:
+        return None
+    if at != len(data) or not -(2**63) <= min(times) <= max(times) < 2**63:
+        return None
+    return min(set(times) - {-1}, default=-1), max(times), offsets == list(range(count))
 
 
-_CONTENTS = st.none() | st.binary(max_size=3) | st.just(bytes(70))
-_TIMES = st.integers(-3, 70) | st.sampled_from([-(2**63), 2**63 - 1, 2**20])
-_HEADERS = st.lists(st.tuples(st.binary(max_size=2), _CONTENTS), max_size=2).map(encode_kafka_headers)
+def drawn_records(rng: random.Random) -> tuple[bytes, int]:
+    """Mostly records of one layout, so that blocks of them are compared."""
+    count = rng.choice((1, 2, 11, 12, 63, 64, 65, 80, 140))
+    first_ms, step = rng.choice((0, 0, -3, 60, 100, 8_180, 2**40)), rng.choice((0, 0, 0.1, 1, -1))
+    stamps = [first_ms + int(step * number) for number in range(count)]
+    keys, values = (
+        [None if size is None else rng.randbytes(size) for _ in range(count)]
+        for size in (rng.choice((None, 0, 2, 2, 70)), rng.choice((None, 0, 3, 3, 70)))
+    )
+    if rng.random() < 0.2:
+        values[rng.randrange(count)] = rng.choice((None, b"other", bytes(9_000)))
+    headers = dict.fromkeys(
+        range(count if rng.random() < 0.3 else 0), encode_kafka_headers([(b"a", b"1"), (b"", None)])
+    )
+    return encode_records(KafkaRecords(range(count), stamps, keys, values, headers)), count
 
 
-@given(
-    st.lists(st.tuples(_TIMES, _CONTENTS, _CONTENTS, _HEADERS), min_size=1, max_size=4),
-    _TIMES,
-    st.lists(st.tuples(st.integers(0, 500), st.binary(max_size=2)), max_size=2),
-)
-def test_the_compiled_survey_of_kafkas_records_agrees_with_python(records, base_ms, edits) -> None:
-    deltas, keys, values, headers = zip(*records, strict=True)
-    data = encode_records(KafkaRecords(range(len(records)), deltas, keys, values, dict(enumerate(headers))))
-    for at, replacement in edits:
-        data = data[: at % len(data)] + replacement + data[at % len(data) + 1 :]
-    header = EMPTY_HEADER._replace(record_count=len(records), base_timestamp_ms=base_ms)
-    expected = None
-    with mock.patch.object(kafka_survey, "kafka_times", compiled.decline_times), contextlib.suppress(InvalidBatchError):
-        expected = kafka_survey.survey_records(header, data)
-    found = compiled.kafka_times(b"head" + data, 4, len(records), base_ms)
-    if found is not None:
-        assert expected == (*found, True)
-    elif not edits and compiled.kafka_times is not compiled.decline_times:
-        assert expected is None
+def test_the_survey_of_kafkas_records_finds_what_reading_each_finds() -> None:
+    rng, found = random.Random(3), []
+    with mock.patch.object(kafka_survey, "_read", wraps=kafka_survey._read) as read:
+        for _ in range(3_000):
+            (data, count), base_ms = drawn_records(rng), rng.choice((-1, 0, 5, 2**63 - 90))
+            if rng.random() < 0.7:  # one byte, so that the records keep their size
+                at = rng.randrange(len(data))
+                data = data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
+            header = EMPTY_HEADER._replace(record_count=count, base_timestamp_ms=base_ms)
+            found.append((outcome(survey_records, header, b"head" + data, 4), count))
+            assert found[-1][0] == plainly_surveyed(data, count, base_ms)
+    assert 500 < sum(survey is None for survey, _ in found) < 2_000
+    assert sum(len(call.args[2]) for call in read.call_args_list) < 0.8 * sum(count for _, count in found)
+
+
+@pytest.mark.parametrize("first_ms", [0, 100])
+def test_no_flipped_bit_in_a_block_of_like_records_goes_unseen(first_ms: int) -> None:
+    count, headers = 64 + 14, encode_kafka_headers([(b"a", b"1")])
+    columns = ([first_ms] * count, [b"k"] * count, [b"v"] * count, dict.fromkeys(range(count), headers))
+    data = encode_records(KafkaRecords(range(count), *columns))
+    header = EMPTY_HEADER._replace(record_count=count, base_timestamp_ms=1_000)
+    for at in (*range(40), *range(len(data) - 40, len(data))):
+        for bit in range(8):
+            flipped = data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
+            assert outcome(survey_records, header, flipped) == plainly_surveyed(flipped, count, 1_000)

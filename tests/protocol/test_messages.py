@@ -1,109 +1,107 @@
-"""Messages as tuples: the compiled code and the generated classes agree, on all that nodes read and write so."""
-
-import random
-from functools import partial
-from unittest import mock
+"""The messages that nodes read into tuples and write from them: no field is lost, or taken for another."""
 
 import pytest
-from google.protobuf.message import DecodeError
+from hypothesis import given
+from hypothesis import strategies as st
 
+from penstock.internal.v1 import data_pb2 as twin
+from penstock.internal.v1 import replication_pb2 as pb
+from penstock.node.partitions import AppendResult
 from penstock.node.partitions.replication import wire
+from penstock.node.partitions.replication.events import FollowerPosition
 from penstock.node.services.records import producer_service
-from penstock.protocol import compiled, messages
-from penstock.protocol.errors import PenstockError
+from penstock.node.services.records.producer_service import ProduceRequestBatch
+from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_REQUEST_BATCHES
-from penstock.protocol.messages import Kind
 from penstock.protocol.reasons import Reason
-from tests.protocol.changed import changed
-from tests.protocol.leaks import check_for_leaks
+from penstock.v1.producer_service_pb2 import ProduceResponse
 
 pytestmark = pytest.mark.long
 
-CODECS = pytest.mark.parametrize(
-    "codec",
-    [wire.REQUESTS, wire.RESPONSES, producer_service._REQUESTS, producer_service._RESPONSES],
-    ids=lambda codec: codec._type.__name__,
+INT32, INT64 = (st.just(0) | st.integers(-(2**bits), 2**bits - 1) for bits in (31, 63))
+UINT32, UINT64 = (st.just(0) | st.integers(0, 2**bits - 1) for bits in (32, 64))
+BYTES = st.binary(max_size=4)
+STORED = "base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type"
+REPORTED = "slot high_watermark log_start_offset passed_offset announced_start last_stable_offset"
+
+
+def few(*fields):
+    return st.lists(st.tuples(*fields), max_size=3)
+
+
+def named(names, values):
+    return {name: value for name, value in zip(names.split(), values, strict=True) if value is not None}
+
+
+@given(UINT64, few(UINT32, st.builds(FollowerPosition, INT32, INT64, INT32, INT64, INT64, INT64)), UINT64, UINT64)
+def test_a_followers_request(epoch, fetches, hot, cold) -> None:
+    fields = wire.ReplicateRequestFields(epoch, fetches, hot, cold)
+    data = wire.write_request(fields)
+    listed = [{"slot": slot, "position": position._asdict()} for slot, position in fetches]
+    assert pb.ReplicateRequest.FromString(data) == pb.ReplicateRequest(**fields._replace(fetches=listed)._asdict())
+    assert repr(wire.read_request(data)) == repr((fields, None))  # types too
+
+
+@given(
+    few(UINT32, st.booleans(), few(INT64, INT64, INT32, INT64, st.none(), BYTES, st.integers(0, 3))),
+    few(UINT32, INT64, INT64, INT64, INT64, st.none() | INT64),
 )
-is_compiled = pytest.mark.skipif(compiled.read_tuple is compiled.decline_message, reason="pip install --editable .")
-RANGES = {
-    Kind.INT32: (-(2**31), 2**31 - 1),
-    Kind.INT64: (-(2**63), 2**63 - 1),
-    Kind.UINT32: (0, 2**32 - 1),
-    Kind.UINT64: (0, 2**63 - 1),
-}
+def test_a_leaders_response(appends, progress) -> None:
+    fields = wire.ReplicateResponseFields(appends, progress)
+    data = wire.write_response(fields)
+    assert pb.ReplicateResponse.FromString(data) == pb.ReplicateResponse(
+        appends=[
+            {"slot": slot, "cold": cold, "batches": [named(STORED, one) for one in batches]}
+            for slot, cold, batches in appends
+        ],
+        progress=[named(REPORTED, one) for one in progress],
+    )
+    assert repr(wire.read_response(data)) == repr((fields, None))
 
 
-def in_python():
-    return mock.patch.multiple(messages, read_tuple=compiled.decline_message, write_tuple=compiled.decline_message)
+@pytest.mark.parametrize(
+    ("kind", "usual", "read"),
+    [
+        (pb.ReplicateRequest, wire.ReplicateRequestFields, wire.read_request),
+        (pb.ReplicateResponse, wire.ReplicateResponseFields, wire.read_response),
+    ],
+)
+def test_a_message_with_any_other_field_comes_whole_as_well(kind, usual, read) -> None:
+    for field in kind.DESCRIPTOR.fields:
+        value = {} if field.message_type else 7
+        message = kind(**{field.name: [value] if field.is_repeated else value})
+        assert read(message.SerializeToString())[1] == (None if field.name in usual._fields else message)
 
 
-def drawn(resolved, rng):
-    return tuple.__new__(resolved[0], [drawn_field(field, rng) for field in resolved[1]])
+@given(
+    st.integers(0, 3),
+    st.none() | st.tuples(INT64, INT32),
+    few(UINT64, BYTES, UINT32, st.none() | INT64, st.none() | INT32, BYTES, BYTES),
+    st.booleans(),
+)
+def test_a_producers_request(acks, timeout, batches, names_partitions) -> None:
+    request = twin.ProduceRequest(
+        acks=acks,
+        timeout=timeout and named("seconds nanos", timeout),
+        batches=[ProduceRequestBatch(*one)._asdict() for one in batches],
+        names_partitions=names_partitions,
+    )
+    assert producer_service.read_request(request.SerializeToString()) == (acks, timeout, batches, names_partitions)
 
 
-def drawn_field(field, rng):
-    if field.kind is Kind.NOTHING or (field.has_presence and field.absent is None and rng.random() < 0.3):
-        return None
-    if field.kind is Kind.MESSAGES:
-        return [drawn(field.inner, rng) for _ in range(rng.randrange(4))]
-    if field.kind is Kind.MESSAGE:
-        return drawn(field.inner, rng)
-    if field.kind is Kind.BYTES:
-        return rng.randbytes(rng.choice((0, 1, 16, 127, 128, 300)))
-    if field.kind is Kind.BOOL:
-        return rng.random() < 0.5
-    lowest, highest = RANGES[field.kind]
-    return rng.choice((0, 1, 127, 128, max(lowest, -1), lowest, highest, rng.randint(lowest, highest)))
-
-
-@CODECS
-def test_what_is_written_is_read_again_by_both(codec) -> None:
-    rng = random.Random(1)
-    for _ in range(300):
-        items = drawn(codec._resolved, rng)
-        data = codec.write(items)
-        assert repr(codec.read(data)[0]) == repr(items)  # types too
-        with in_python():
-            assert repr(codec.read(data)[0]) == repr(items)
-            assert codec._type.FromString(codec.write(items)) == codec._type.FromString(data)
-
-
-@is_compiled
-@CODECS
-def test_usual_messages_are_not_declined(codec) -> None:
-    rng = random.Random(2)
-    for _ in range(100):
-        items = drawn(codec._resolved, rng)
-        data = compiled.write_tuple(codec._resolved, items)
-        assert compiled.read_tuple(codec._resolved, codec._type.FromString(data).SerializeToString()) == items
-
-
-@is_compiled
-@CODECS
-def test_of_damaged_messages_it_reads_only_what_protobuf_reads_alike(codec) -> None:
-    rng, read, refused = random.Random(3), 0, 0
-    for _ in range(1_500):
-        data = changed(codec.write(drawn(codec._resolved, rng)), rng)
-        items = compiled.read_tuple(codec._resolved, data)
-        with in_python():
-            try:
-                expected, _ = codec.read(data)
-            except DecodeError:
-                expected, refused = None, refused + 1
-        assert items is None or repr(items) == repr(expected)
-        read += items is not None
-    assert min(read, refused) > 50
-
-
-def test_a_message_with_other_fields_comes_whole_as_well() -> None:
-    request = wire.pb.ReplicateRequest(node_epoch=3, closes=[7])
-    assert wire.REQUESTS.read(request.SerializeToString()) == (wire.ReplicateRequestFields(3, [], 0, 0), request)
-
-
-@pytest.mark.parametrize("wrong", [-1, 2**64, "1", 1.5])
-def test_a_value_that_does_not_fit_is_not_written(wrong) -> None:
-    with pytest.raises((ValueError, TypeError)):
-        wire.REQUESTS.write(wire.ReplicateRequestFields(wrong, [], 0, 0))
+@given(st.builds(AppendResult, INT64, INT32, INT64, INT64, st.integers(0, 3), st.booleans()), UINT64)
+def test_a_producers_response_keeps_the_order_of_its_results(result, number) -> None:
+    error = PenstockError(Reason.INVALID_BATCH, "wrong")
+    appended, refused = {"appended": result._asdict()}, {"error": to_status(error)}
+    data = producer_service.write_response([(number, result), (2, error), (3, [result, error]), (4, result)], 5, "q", 6)
+    results = [
+        {"batch_number": number} | appended,
+        {"batch_number": 2} | refused,
+        {"batch_number": 3, "requests": {"results": [appended, {"index": 1} | refused]}},
+        {"batch_number": 4} | appended,
+    ]
+    expected = ProduceResponse(results=results, throttle_time_ms=5, quota="q", queue_time_ms=6)
+    assert ProduceResponse.FromString(data) == expected
 
 
 def test_a_request_may_have_only_so_many_batches() -> None:
@@ -116,18 +114,6 @@ def test_a_request_may_have_only_so_many_batches() -> None:
 
 def test_a_follower_takes_any_number_of_batches() -> None:
     """A read of 1 MiB has more than a request may, if they are tiny. A refusal would end the follower each time."""
-    data = wire.RESPONSES.write(
-        wire.ReplicateResponseFields([(1, True, [(0, 0, 0, 0, None, b"", 0)] * (MAX_REQUEST_BATCHES + 1))], [])
-    )
-    ((_, _, batches),) = wire.RESPONSES.read(data)[0].appends
-    assert len(batches) == MAX_REQUEST_BATCHES + 1
-
-
-@is_compiled
-def test_nothing_is_kept() -> None:
-    form, payload = wire.RESPONSES._resolved, bytes(300)
-    items = ([(1_000, True, [(1_000, 1_001, 1_002, 1_003, None, payload, 1)] * 2)], [(1_000,) * 6])
-    data = compiled.write_tuple(form, items)
-    check_for_leaks(lambda: compiled.write_tuple(form, items), payload, items)
-    for given in (data, data[:-1], data + b"\x0a\x00"):
-        check_for_leaks(partial(compiled.read_tuple, form, given), given, form)
+    sent = [(0, 0, 0, 0, None, b"", 0)] * (MAX_REQUEST_BATCHES + 1)
+    data = wire.write_response(wire.ReplicateResponseFields([(1, True, sent)], []))
+    assert wire.read_response(data)[0].appends == [(1, True, sent)]

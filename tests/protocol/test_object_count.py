@@ -1,4 +1,4 @@
-"""The objects of a request are counted without parsing it, in C as in Python, and never too few."""
+"""The objects of a request are counted without parsing it, and never too few."""
 
 from typing import Any
 
@@ -7,8 +7,6 @@ from google.protobuf.message import DecodeError, Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.protocol import object_count
-from penstock.protocol.compiled import count_fields
 from penstock.protocol.object_count import count_objects, layout_of
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
@@ -29,12 +27,6 @@ def objects_in(message: Message) -> int:
     return found
 
 
-@pytest.fixture(params=["as built", "in Python"])
-def _both(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    if request.param == "in Python":
-        monkeypatch.setattr(object_count, "count_fields", lambda *_: None)
-
-
 @given(PUBLISHES)
 def test_records_and_their_headers_count(request: PublishRequest) -> None:
     assert count_objects(layout_of(PublishRequest.DESCRIPTOR), request.SerializeToString(), ENOUGH) == objects_in(
@@ -46,7 +38,6 @@ def test_records_and_their_headers_count(request: PublishRequest) -> None:
 def test_whatever_the_parser_takes_has_no_more_objects_than_were_counted(data: Any, chosen: Any) -> None:
     kind, requests = chosen
     layout, sent = layout_of(kind.DESCRIPTOR), data.draw(damaged(requests.map(kind.SerializeToString)) | st.binary())
-    assert count_fields(layout, sent) in {None, object_count._count(layout, memoryview(sent), 0, ENOUGH)}
     try:
         parsed = kind.FromString(sent)
     except DecodeError:
@@ -54,7 +45,6 @@ def test_whatever_the_parser_takes_has_no_more_objects_than_were_counted(data: A
     assert count_objects(layout, sent, ENOUGH) >= objects_in(parsed)
 
 
-@pytest.mark.usefixtures("_both")
 @pytest.mark.parametrize(
     "data",
     [

@@ -1,14 +1,12 @@
 """Records encoded by hand are byte for byte what protobuf makes of them; what it refuses is refused."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from penstock.protocol import record_set as encoding
-from penstock.protocol.compiled import decline_to_write, write_records
 from penstock.protocol.record_set import (
     MIN_UNIFORM_RECORDS,
     TABLE_SIZE,
@@ -31,16 +29,6 @@ CONTENT = st.one_of(st.none(), st.binary(max_size=20), SIZES.map(lambda size: b"
 STAMPS = st.one_of(st.integers(-3, 3), st.integers(-(1 << 61), 1 << 61), st.sampled_from([63, 64, 8191, 8192]))
 HEADERS = st.lists(st.tuples(st.text(max_size=5), CONTENT), max_size=3)
 PLAIN: st.SearchStrategy[Headers] = st.just([])
-
-
-@pytest.fixture(scope="module", params=["compiled", "python"], autouse=True)
-def compiled(request: pytest.FixtureRequest) -> Iterator[None]:
-    """All tests run with the compiled module, and without it."""
-    if request.param == "compiled" and write_records is decline_to_write:
-        pytest.skip("not built: pip install --editable .")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(encoding, "write_records", write_records if request.param == "compiled" else decline_to_write)
-        yield
 
 
 def by_protobuf(rows: Sequence[Row]) -> bytes:

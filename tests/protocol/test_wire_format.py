@@ -3,7 +3,6 @@
 Lengths of more than five bytes are refused from protobuf 7 on, tags of more than five bytes by version 6 as well.
 """
 
-from unittest import mock
 
 import pytest
 
@@ -13,7 +12,7 @@ from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.partitions.replication.wire import batches_of
 from penstock.node.requests.validation import admit
-from penstock.protocol import batch, compiled, payload
+from penstock.protocol import payload
 from penstock.protocol.batch import NewRecord, build, header_of, seal, serialized_head
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -41,13 +40,6 @@ REFUSED = PADDED | {
     "too many fields": USUAL + b"".join(varint(number << 3) + b"\x01" for number in range(16, 16 + MAX_FIELDS)),
     "cut off": USUAL[:-1],
 }
-
-
-@pytest.fixture(params=["compiled", "python"], autouse=True)
-def either(request):
-    check = compiled.checked_header if request.param == "compiled" else compiled.decline_header
-    with mock.patch.object(batch, "checked_header", check), mock.patch.object(payload, "checked_header", check):
-        yield
 
 
 @pytest.mark.parametrize("name", REFUSED)

@@ -103,8 +103,7 @@ OF_WRITING = (
         files=("node/listeners/kafka/records/sampling.py", "node/requests/validation.py"),
         here="A node reads the first MiB of a connection's compressed batches, then one byte in 65, and all after a "
         "wrong one. It also reads each batch whose largest timestamp is unset or implausible. Of the others, it "
-        "believes that timestamp and the count of records. Uncompressed batches are always read if the C modules are "
-        "built.",
+        "believes that timestamp and the count of records. Uncompressed batches are always read.",
         kafka="It decompresses and reads every batch.",
         reason="That would double or triple a node's time for large batches (ADR 24).",
         remedy="Write a right header, or a wrong one from the start.",

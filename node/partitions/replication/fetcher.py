@@ -19,8 +19,6 @@ from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication.events import FollowerPosition, InvariantViolationError, ReplicaSessionKey
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.wire import (
-    REQUESTS,
-    RESPONSES,
     SEED_CREDIT,
     SERVICE,
     SLOTS_PER_STREAM,
@@ -28,8 +26,10 @@ from penstock.node.partitions.replication.wire import (
     ReplicateResponseFields,
     position_message,
     producers_of,
+    read_response,
     seed_of,
     size_of,
+    write_request,
 )
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.backoff import Backoff
@@ -251,7 +251,7 @@ class ReplicaFetcher:
     async def _serve(self, channel: grpc.aio.Channel, node_epoch: int) -> bool:
         """Use one stream until it breaks. Return whether the leader had accepted it."""
         welcomed = False
-        call: Call = channel.stream_stream(f"/{SERVICE}/Replicate", None, RESPONSES.read)()
+        call: Call = channel.stream_stream(f"/{SERVICE}/Replicate", None, read_response)()
         self._call, status = call, StreamEndStatus(call)
         try:
             await self._hello(call, node_epoch)
@@ -335,7 +335,7 @@ class ReplicaFetcher:
     def _message(self) -> bytes:
         closes, opens, fetches, credit = self._closes, self._opens, self._fetches, self._credit
         self._closes, self._opens, self._fetches, self._credit = [], {}, {}, {False: 0, True: 0}
-        message = REQUESTS.write(
+        message = write_request(
             ReplicateRequestFields(self._node_epoch, list(fetches.items()), credit[False], credit[True])
         )
         if not closes and not opens and not self._seed_credit:

@@ -30,8 +30,6 @@ from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.tail import LogTailCache
 from penstock.node.partitions.replication.wire import (
     REFUSALS,
-    REQUESTS,
-    RESPONSES,
     SEED_CREDIT,
     SERVICE,
     SLOTS_PER_STREAM,
@@ -41,8 +39,10 @@ from penstock.node.partitions.replication.wire import (
     Reported,
     add_producers,
     position_of,
+    read_request,
     seed_message,
     size_of,
+    write_response,
 )
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.tuples import new
@@ -487,7 +487,7 @@ class FollowerStream:
         appends = self._appends() if self.ready else []
         outbox, self._outbox = self._outbox, None
         is_due = self.advanced and (self._progress_is_due or appends or outbox is not None)
-        message = RESPONSES.write(new(ReplicateResponseFields, (appends, self._progress() if is_due else [])))
+        message = write_response(new(ReplicateResponseFields, (appends, self._progress() if is_due else [])))
         return message if outbox is None else message + outbox.SerializeToString()
 
     def _appends(self) -> list[Appended]:
@@ -641,7 +641,7 @@ class ReplicationServer:
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the peer listener. Its responses are already bytes."""
-        method: Any = grpc.stream_stream_rpc_method_handler(self.replicate, REQUESTS.read, None)
+        method: Any = grpc.stream_stream_rpc_method_handler(self.replicate, read_request, None)
         return grpc.method_handlers_generic_handler(SERVICE, {"Replicate": method})
 
     def close(self) -> None:

@@ -1,6 +1,7 @@
 """Encoding and decoding of the replication messages, which internal/v1/replication.proto defines.
 
-Their per-batch fields are read and written as tuples (see protocol.messages). The generated classes do the rest.
+The fields that nearly every message has are read into tuples, and written from them. Repeated fields are sliced before
+a loop, since their iterators are slow.
 
 A slot is a partition's number in a stream. Credit is the bytes that a follower allows its leader to send: hot credit
 for batches from memory, cold credit for those from the store. A seed has the leader epochs and producer states at the
@@ -8,7 +9,7 @@ leader's log start, from which a follower starts its log anew. It is sent in por
 """
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication.events import (
@@ -17,7 +18,6 @@ from penstock.node.partitions.replication.events import (
     ReplicaSessionRefusal,
 )
 from penstock.protocol.batch import CorruptBatchError
-from penstock.protocol.messages import Codec, Form
 from penstock.protocol.payload import check_payload
 from penstock.protocol.tuples import new
 from penstock.storage import EpochStart, LogBatch, ReplicaSeed
@@ -35,9 +35,10 @@ REFUSALS = {
     ReplicaSessionRefusal.UNKNOWN_PARTITION: pb.REFUSAL_REASON_UNKNOWN_PARTITION,
     ReplicaSessionRefusal.SESSION_OVER: pb.REFUSAL_REASON_SESSION_OVER,
 }
+_APPENDS, _PROGRESS = (pb.ReplicateResponse.DESCRIPTOR.fields_by_name[name] for name in ("appends", "progress"))
 
 Stored = tuple[int, int, int, int, object, bytes, int]
-"""A batch in a message, with the fields of a LogBatch: see `_STORED`. The fifth, the parsed header, is not sent."""
+"""A batch in a message, with the fields of a LogBatch. The fifth, the parsed header, is not sent."""
 Appended = tuple[int, bool, Sequence[Stored]]
 """The slot, whether the batches use cold credit, and the batches."""
 Reported = tuple[int, int, int, int, int, int | None]
@@ -64,18 +65,104 @@ class ReplicateRequestFields(NamedTuple):
     cold_credit_bytes: int
 
 
-# A Form names the fields of a message in the order of its tuple.
-_STORED = Form("base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type")
-_REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start last_stable_offset")
-_POSITION = Form(" ".join(FollowerPosition._fields), FollowerPosition)
-_FETCH = Form("slot position", absent={"position": FollowerPosition(0, 0, 0, 0, 0, 0)}, position=_POSITION)
-RESPONSES = Codec(
-    pb.ReplicateResponse,
-    ReplicateResponseFields,
-    appends=Form("slot cold batches", batches=_STORED),
-    progress=_REPORTED,
-)
-REQUESTS = Codec(pb.ReplicateRequest, ReplicateRequestFields, fetches=_FETCH)
+def write_request(fields: ReplicateRequestFields) -> bytes:
+    """Serialize a request. To add other fields, append another serialized request that has them."""
+    request = pb.ReplicateRequest()
+    request.node_epoch, fetches, request.hot_credit_bytes, request.cold_credit_bytes = fields
+    add = request.fetches.add
+    for slot, position in fetches:
+        fetch = add()
+        fetch.slot = slot
+        _set_position(fetch.position, position)
+    return request.SerializeToString()
+
+
+def read_request(data: bytes) -> tuple[ReplicateRequestFields, pb.ReplicateRequest | None]:
+    """Return the usual fields of a request, and the whole message if it has others. Raises DecodeError."""
+    request = pb.ReplicateRequest.FromString(data)
+    fetches = [(fetch.slot, position_of(fetch.position)) for fetch in request.fetches[:]]
+    fields = (request.node_epoch, fetches, request.hot_credit_bytes, request.cold_credit_bytes)
+    has_others = request.seed_credit or request.opens or request.closes or request.HasField("hello")
+    return new(ReplicateRequestFields, fields), request if has_others else None
+
+
+def write_response(fields: ReplicateResponseFields) -> bytes:
+    """Serialize a response. To add other fields, append another serialized response that has them."""
+    response = pb.ReplicateResponse()
+    appends, progress = fields
+    if appends:
+        _add_appends(response, appends)
+    for slot, high_watermark, log_start, passed_offset, announced_start, last_stable in progress:
+        reported = response.progress.add()
+        reported.slot, reported.high_watermark, reported.passed_offset = slot, high_watermark, passed_offset
+        if log_start or announced_start:
+            reported.log_start_offset, reported.announced_start = log_start, announced_start
+        if last_stable is not None:
+            reported.last_stable_offset = last_stable
+    return response.SerializeToString()
+
+
+def _add_appends(response: pb.ReplicateResponse, appends: list[Appended]) -> None:
+    add = response.appends.add
+    for slot, cold, batches in appends:
+        append = add()
+        append.slot = slot
+        if cold:
+            append.cold = True
+        for batch in batches:
+            one: Any = append.batches.add()  # the timestamp type is a plain int
+            one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms, _, one.batch, one.timestamp_type = (
+                batch
+            )
+
+
+def read_response(data: bytes) -> tuple[ReplicateResponseFields, pb.ReplicateResponse | None]:
+    """Return the usual fields of a response, and the whole message if it has others. Raises DecodeError."""
+    response = pb.ReplicateResponse.FromString(data)
+    appends: list[Appended] = []
+    progress: list[Reported] = []
+    whole = None
+    for field, items in response.ListFields():
+        if field is _APPENDS:
+            appends = _appends_of(items[:])
+        elif field is _PROGRESS:
+            progress = _progress_of(items[:])
+        else:
+            whole = response
+    return new(ReplicateResponseFields, (appends, progress)), whole
+
+
+def _appends_of(appends: list[pb.PartitionAppend]) -> list[Appended]:
+    found: list[Appended] = []
+    for append in appends:
+        batches = [
+            (
+                one.base_offset,
+                one.last_offset,
+                one.leader_epoch,
+                one.append_time_ms,
+                None,
+                one.batch,
+                one.timestamp_type,
+            )
+            for one in append.batches[:]
+        ]
+        found.append((append.slot, append.cold, batches))
+    return found
+
+
+def _progress_of(progress: list[pb.PartitionProgress]) -> list[Reported]:
+    return [
+        (
+            one.slot,
+            one.high_watermark,
+            one.log_start_offset,
+            one.passed_offset,
+            one.announced_start,
+            one.last_stable_offset or (0 if one.HasField("last_stable_offset") else None),
+        )
+        for one in progress
+    ]
 
 
 def batches_of(received: Iterable[Stored]) -> tuple[tuple[LogBatch, ...], list[BatchOffsetRange], int]:
@@ -106,7 +193,7 @@ def size_of(batches: Iterable[Stored]) -> int:
 
 def position_of(message: pb.FetchPosition) -> FollowerPosition:
     """Decode a position."""
-    return FollowerPosition(
+    fields = (
         message.leader_epoch,
         message.fetch_offset,
         message.last_epoch,
@@ -114,11 +201,25 @@ def position_of(message: pb.FetchPosition) -> FollowerPosition:
         message.tombstones_below,
         message.accepted_start,
     )
+    return new(FollowerPosition, fields)
 
 
 def position_message(position: FollowerPosition) -> pb.FetchPosition:
     """Encode a position."""
-    return pb.FetchPosition(**position._asdict())
+    message = pb.FetchPosition()
+    _set_position(message, position)
+    return message
+
+
+def _set_position(message: pb.FetchPosition, position: FollowerPosition) -> None:
+    (
+        message.leader_epoch,
+        message.fetch_offset,
+        message.last_epoch,
+        message.log_start_offset,
+        message.tombstones_below,
+        message.accepted_start,
+    ) = position
 
 
 def seed_message(slot: int, seed: ReplicaSeed) -> pb.PartitionSeed:

@@ -52,7 +52,6 @@ from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import BatchHeader
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_REQUEST_BATCHES
-from penstock.protocol.messages import Codec, Form
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import TopicInfo
@@ -62,7 +61,7 @@ from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
 _log = logging.getLogger("penstock.node.services.records.producer_service")
 
-# ---- The messages of a Produce stream as tuples (see protocol.messages).
+# ---- The messages of a Produce stream. A request is read into tuples, whose fields are quicker to get.
 
 _Outcome = AppendResult | PenstockError | Outcomes
 Result = tuple[int, _Outcome]
@@ -92,47 +91,55 @@ class ProduceStreamRequest(NamedTuple):
     """Whether the producer will list its partitions when it ends the transaction (`AppendRequest.is_named`)."""
 
 
-class _ProduceStreamResponse(NamedTuple):
-    """A response of a Produce stream, before it is encoded."""
-
-    results: list[tuple[int, AppendResult]]
-
-
-_BATCH = Form(" ".join(ProduceRequestBatch._fields), ProduceRequestBatch)
-_REQUESTS = Codec(
-    twin.ProduceRequest, ProduceStreamRequest, MAX_REQUEST_BATCHES, timeout=Form("seconds nanos"), batches=_BATCH
-)
-_RESULT = Form("batch_number appended", appended=Form(" ".join(AppendResult._fields)))
-_RESPONSES = Codec(pb.ProduceResponse, _ProduceStreamResponse, results=_RESULT)
-
-
 def read_request(data: bytes) -> ProduceStreamRequest:
     """Return a request. Raises DecodeError, and INVALID_ARGUMENT for too many batches."""
-    return _REQUESTS.read(data)[0]
+    request = twin.ProduceRequest.FromString(data)
+    found = request.batches
+    if len(found) > MAX_REQUEST_BATCHES:
+        text = f"the message has {len(found)} batches, but the limit is {MAX_REQUEST_BATCHES}"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+    batches = []
+    for one in found[:]:
+        expected = one.expected_offset if one.HasField("expected_offset") else None
+        epoch = one.leader_epoch if one.HasField("leader_epoch") else None
+        fields = (one.batch_number, one.topic_id, one.partition, expected, epoch, one.batch, one.requests)
+        batches.append(new(ProduceRequestBatch, fields))
+    timeout = ((given := request.timeout).seconds, given.nanos) if request.HasField("timeout") else None
+    return new(ProduceStreamRequest, (request.acks, timeout, batches, request.names_partitions))
 
 
 def write_response(results: Iterable[Result], pause_ms: int, quota: str, queue_ms: int) -> bytes:
-    """Return a serialized ProduceResponse, with the results in their order.
-
-    Serialized messages that are joined are one message with the fields of all.
-    """
-    parts = [pb.ProduceResponse(throttle_time_ms=pause_ms, quota=quota).SerializeToString()] if pause_ms else []
+    """Return a serialized ProduceResponse, with the results in their order."""
+    response = pb.ProduceResponse()
+    if pause_ms:
+        response.throttle_time_ms, response.quota = pause_ms, quota
     if queue_ms:
-        parts.append(pb.ProduceResponse(queue_time_ms=queue_ms).SerializeToString())
-    appended: list[tuple[int, AppendResult]] = []
+        response.queue_time_ms = queue_ms
+    add = response.results.add
     for batch_number, outcome in results:
-        if isinstance(outcome, AppendResult):
-            appended.append((batch_number, outcome))
-            continue
-        result = pb.BatchResult(batch_number=batch_number)
-        if isinstance(outcome, PenstockError):
-            result.error.CopyFrom(to_status(outcome))
-        else:  # RequestResults has the wire form of a response
-            result.requests.ParseFromString(write_response(enumerate(outcome), 0, "", 0))
-        other = pb.ProduceResponse(results=[result]).SerializeToString()
-        parts += (_RESPONSES.write(_ProduceStreamResponse(appended)), other)
-        appended = []
-    return b"".join((*parts, _RESPONSES.write(_ProduceStreamResponse(appended))))
+        result = add()
+        result.batch_number = batch_number
+        if isinstance(outcome, list):
+            for index, one in enumerate(outcome):
+                _set_outcome(result.requests.results.add(index=index), one)
+        else:
+            _set_outcome(result, outcome)
+    return response.SerializeToString()
+
+
+def _set_outcome(result: pb.BatchResult | pb.RequestResult, outcome: AppendResult | PenstockError) -> None:
+    if isinstance(outcome, AppendResult):
+        appended: Any = result.appended  # the durability is a plain int
+        (
+            appended.base_offset,
+            appended.leader_epoch,
+            appended.append_time_ms,
+            appended.log_start_offset,
+            appended.durability,
+            appended.duplicate,
+        ) = outcome
+    else:
+        result.error.CopyFrom(to_status(outcome))
 
 
 def _weight(outcome: _Outcome) -> int:

@@ -24,8 +24,7 @@ from penstock.protocol.batch import (
     serialized_head,
 )
 from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
-from penstock.protocol.limits import MAX_COMPACTED_RECORDS_SIZE, MAX_REQUEST_BATCHES, MAX_REQUEST_ID, MAX_REQUEST_IDS
-from penstock.protocol.messages import Codec, Form
+from penstock.protocol.limits import MAX_COMPACTED_RECORDS_SIZE, MAX_REQUEST_ID, MAX_REQUEST_IDS
 from penstock.protocol.payload import record_batch_of
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
@@ -55,27 +54,23 @@ class RequestBatches(NamedTuple):
         return ids if self.producer_id is None else [*ids, self.producer_id]
 
 
-class _Fields(NamedTuple):
-    batches: list[tuple[bytes, bytes]]
-    producer_id: int | None
-    producer_epoch: int
-
-
-_REQUESTS = Codec(twin.RequestBatches, _Fields, MAX_REQUEST_BATCHES, batches=Form("request_id batch"))
-
-
 def read_request_batches(data: bytes) -> RequestBatches:
     """Parse `PartitionBatch.requests`. Raises INVALID_ARGUMENT."""
     try:
-        found, producer_id, producer_epoch = _REQUESTS.read(data)[0]
+        message = twin.RequestBatches.FromString(data)
+        found = message.batches
         if not 0 < len(found) <= MAX_REQUEST_IDS:
             text = f"requests has {len(found)} batches, but must have 1 to {MAX_REQUEST_IDS}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        batches = [RequestBatch(request_id.decode(), payload) for request_id, payload in found]
+        batches = [RequestBatch(one.request_id.decode(), one.batch) for one in found[:]]
     except (DecodeError, UnicodeDecodeError) as error:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"requests cannot be read: {error}") from error
     if not all(0 < len(one.request_id) <= MAX_REQUEST_ID for one in batches):
         raise PenstockError(Reason.INVALID_ARGUMENT, f"a request_id must have 1 to {MAX_REQUEST_ID} characters")
+    producer_id, producer_epoch = (
+        message.producer_id if message.HasField("producer_id") else None,
+        message.producer_epoch,
+    )
     if (producer_id or 0) < 0 or not 0 <= producer_epoch <= MAX_EPOCH:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"there is no producer {producer_id} with epoch {producer_epoch}")
     return RequestBatches(batches, producer_id, producer_epoch)

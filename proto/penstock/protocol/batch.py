@@ -1,6 +1,6 @@
 """The record batch: canonical header, CRC, validation, building and reading. docs/protocol.md is the specification.
 
-Owns the meaning of the fields of `RecordBatch`. A server uses `parse`, which does not look at single records.
+Owns the meaning of the fields of `RecordBatch`. A server uses `check_record_batch`, which reads no single records.
 """
 
 import hashlib
@@ -11,10 +11,10 @@ from typing import NamedTuple
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from penstock.protocol.compiled import checked_header
 from penstock.protocol.compression import compress, decompress
-from penstock.protocol.varints import varint
-from penstock.protocol.wire_format import check_encoding
+from penstock.protocol.tuples import new
+from penstock.protocol.varints import read_varint, varint
+from penstock.protocol.wire_format import check_encoding, head_pattern
 from penstock.v1 import record_pb2 as pb
 
 NO_PRODUCER = -1
@@ -25,6 +25,7 @@ MAX_EPOCH = 2**15 - 1
 # compression, record_count, records_size, base and max timestamp, producer id, epoch, base sequence, flags
 _CANONICAL = struct.Struct(">BIIqqqiiB")
 _RECORDS = b"\x7a"  # tag of RecordBatch.records
+_match_head = head_pattern(pb.RecordBatch.DESCRIPTOR).match
 _TRANSACTIONAL = 1
 _CONTROL = 2
 _COMPRESSIONS = frozenset(pb.Compression.values()) - {pb.COMPRESSION_UNSPECIFIED}
@@ -102,51 +103,71 @@ def advance_sequence(sequence: int, count: int) -> int:
 
 def header_of(batch: pb.RecordBatch) -> BatchHeader:
     """Return the header fields of a parsed batch without checking them."""
-    has_producer = batch.HasField("producer_id")
-    return BatchHeader(
+    producer_id = batch.producer_id
+    has_producer = producer_id or batch.HasField("producer_id")
+    fields = (
         batch.compression,
         batch.record_count,
         batch.records_size,
         batch.base_timestamp_ms,
         batch.max_timestamp_ms,
-        batch.producer_id if has_producer else NO_PRODUCER,
+        producer_id if has_producer else NO_PRODUCER,
         batch.producer_epoch if has_producer else -1,
         batch.base_sequence if has_producer else -1,
         batch.transactional,
         batch.control,
     )
+    return new(BatchHeader, fields)
 
 
-def crc_of(header: BatchHeader, records: bytes) -> int:
+def crc_of(header: BatchHeader, records: bytes | memoryview) -> int:
     """Return the CRC-32C of the canonical header (big-endian, fixed width) and the compressed records."""
-    flags = (_TRANSACTIONAL if header.transactional else 0) | (_CONTROL if header.control else 0)
-    crc: int = google_crc32c.extend(google_crc32c.value(_CANONICAL.pack(*header[:8], flags)), records)
+    compression, count, size, base_ms, max_ms, producer_id, epoch, sequence, transactional, control = header
+    flags = (_TRANSACTIONAL if transactional else 0) | (_CONTROL if control else 0)
+    canonical = _CANONICAL.pack(compression, count, size, base_ms, max_ms, producer_id, epoch, sequence, flags)
+    crc: int = google_crc32c.extend(google_crc32c.value(canonical), records)
     return crc
 
 
+def split(payload: bytes) -> tuple[pb.RecordBatch, memoryview] | None:
+    """Return a serialized batch without its records, and a view of those, which are not copied.
+
+    The result is None unless the batch is encoded as protobuf's libraries do it. It may be valid all the same.
+    """
+    if (head := _match_head(payload)) is None:
+        return None
+    size, begin = read_varint(payload, head.end(1) + len(_RECORDS))
+    return (pb.RecordBatch.FromString(head[1]), memoryview(payload)[begin:]) if begin + size == len(payload) else None
+
+
 def parse(payload: bytes) -> tuple[BatchHeader, pb.RecordBatch]:
-    """Parse a serialized batch and check its form and CRC.
+    """Do the same as `check_record_batch`, and return the parsed batch too."""
+    return check_record_batch(payload), pb.RecordBatch.FromString(payload)
+
+
+def check_record_batch(payload: bytes) -> BatchHeader:
+    """Check form and CRC of a serialized batch, and return its header.
 
     Raises InvalidBatchError for a malformed batch (an enum that is unset or unknown, no records, an incomplete producer
     stamp, an encoding that not all readers take), and CorruptBatchError if the CRC differs. Producer ids below -1
     are reserved for servers (`request_stamp`); a leader refuses them from clients.
     """
+    batch, records = split(payload) or _parsed_strictly(payload)
+    header = header_of(batch)
+    _check_form(batch, header)
+    crc = crc_of(header, records)
+    if crc != batch.crc32c:
+        raise CorruptBatchError(f"the CRC-32C of the batch is {crc:#010x}, but the batch states {batch.crc32c:#010x}")
+    return header
+
+
+def _parsed_strictly(payload: bytes) -> tuple[pb.RecordBatch, bytes]:
     try:
         check_encoding(payload)
         batch = pb.RecordBatch.FromString(payload)
     except DecodeError as error:
         raise InvalidBatchError(f"not a RecordBatch: {error}") from error
-    header = header_of(batch)
-    _check_form(batch, header)
-    crc = crc_of(header, batch.records)
-    if crc != batch.crc32c:
-        raise CorruptBatchError(f"the CRC-32C of the batch is {crc:#010x}, but the batch states {batch.crc32c:#010x}")
-    return header, batch
-
-
-def check_record_batch(payload: bytes) -> BatchHeader:
-    """Do the same as `parse`, and return only the header. This is faster, and does not copy the records."""
-    return checked_header(payload, BatchHeader, google_crc32c.extend) or parse(payload)[0]
+    return batch, batch.records
 
 
 def _check_form(batch: pb.RecordBatch, header: BatchHeader) -> None:
@@ -179,9 +200,11 @@ def build(
     latest = base
     for delta, record in enumerate(records):
         latest = max(latest, record.timestamp_ms)
-        new = add(offset_delta=delta, timestamp_delta_ms=record.timestamp_ms - base, key=record.key, value=record.value)
+        added = add(
+            offset_delta=delta, timestamp_delta_ms=record.timestamp_ms - base, key=record.key, value=record.value
+        )
         for key, value in record.headers:
-            new.headers.add(key=key, value=value)
+            added.headers.add(key=key, value=value)
     return seal(
         record_set.SerializeToString(),
         BatchHeader(compression, len(records), 0, base, latest, *stamp, transactional=False, control=False),

@@ -17,10 +17,9 @@ from penstock.protocol.batch import (
     BatchHeader,
     CorruptBatchError,
     InvalidBatchError,
-    ProducerStamp,
 )
-from penstock.protocol.compiled import checked_kafka_header
 from penstock.protocol.markers import COMMIT, is_commit
+from penstock.protocol.tuples import new
 from penstock.v1 import record_pb2 as pb
 
 MAGIC = 2
@@ -83,8 +82,6 @@ def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, b
     if length != len(view) - _LENGTH_END:
         raise InvalidBatchError(f"the batch states a length of {length}, but {len(view) - _LENGTH_END} bytes follow")
     payload = bytes(view[PREFIX_BYTES:])
-    if usual := checked_kafka_header(payload, BatchHeader, google_crc32c.extend):
-        return usual, payload
     header = check_kafka(payload)
     attributes, last_delta = _HEADER.unpack_from(payload)[2:4]
     if attributes & ~_FROM_PRODUCERS:
@@ -119,11 +116,9 @@ def check_kafka(payload: bytes) -> BatchHeader:
 
     Raises InvalidBatchError and CorruptBatchError.
     """
-    if usual := checked_kafka_header(payload, BatchHeader, google_crc32c.extend):
-        return usual
     if len(payload) < HEADER_BYTES or payload[0] != MAGIC:
         raise InvalidBatchError("not a Kafka batch of format 2")
-    _, crc, attributes, last_delta, _, _, *stamp, count = _HEADER.unpack_from(payload)
+    _, crc, attributes, last_delta, _, _, producer_id, epoch, sequence, count = fields = _HEADER.unpack_from(payload)
     found = google_crc32c.value(memoryview(payload)[_CRC_BEGIN:])
     if found != crc:
         raise CorruptBatchError(f"the CRC-32C of the batch is {found:#010x}, but the batch states {crc:#010x}")
@@ -131,37 +126,26 @@ def check_kafka(payload: bytes) -> BatchHeader:
         raise InvalidBatchError(f"compression {attributes & _CODEC} is unknown")
     if not 0 <= count <= last_delta + 1:
         raise InvalidBatchError(f"the batch has {count} records, but its last offset delta is {last_delta}")
-    _check_stamp(ProducerStamp(*stamp), attributes)
-    return header_of_kafka(payload)
-
-
-def _check_stamp(stamp: ProducerStamp, attributes: int) -> None:
-    """Without a producer id, epoch and sequence mean nothing: some clients write 0, others -1."""
-    if stamp.producer_id == NO_PRODUCER:
+    if producer_id == NO_PRODUCER:  # epoch and sequence then mean nothing: some clients write 0, others -1
         if attributes & (_TRANSACTIONAL | _CONTROL):
             raise InvalidBatchError("a transactional batch needs a producer id")
-        return
-    is_control = bool(attributes & _CONTROL)
-    if stamp.producer_id < 0 or stamp.producer_epoch < 0 or (stamp.base_sequence < 0 and not is_control):
+    elif producer_id < 0 or epoch < 0 or (sequence < 0 and not attributes & _CONTROL):
         raise InvalidBatchError("producer id, epoch and base sequence must not be negative")
+    return _header_of(fields)
 
 
 def header_of_kafka(payload: bytes) -> BatchHeader:
     """Return the header of a payload without checking it."""
-    _, _, attributes, _, base_ms, max_ms, producer_id, epoch, sequence, count = _HEADER.unpack_from(payload)
+    return _header_of(_HEADER.unpack_from(payload))
+
+
+def _header_of(fields: tuple[int, ...]) -> BatchHeader:
+    _, _, attributes, _, base_ms, max_ms, producer_id, epoch, sequence, count = fields
     if producer_id == NO_PRODUCER:
         epoch = sequence = -1
-    return BatchHeader(
-        (attributes & _CODEC) + 1,
-        count,
-        0,
-        base_ms,
-        max_ms,
-        producer_id,
-        epoch,
-        sequence,
-        bool(attributes & _TRANSACTIONAL),
-        bool(attributes & _CONTROL),
+    codec, transactional, control = attributes & _CODEC, attributes & _TRANSACTIONAL != 0, attributes & _CONTROL != 0
+    return new(
+        BatchHeader, (codec + 1, count, 0, base_ms, max_ms, producer_id, epoch, sequence, transactional, control)
     )
 
 

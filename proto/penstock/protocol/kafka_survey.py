@@ -2,17 +2,33 @@
 
 Kafka does the same before it appends a batch, so clients get away with a wrong largest timestamp. The checks are those
 without which a consumer could not read the records.
+
+Records are taken in blocks of 64, in which offset deltas differ only in their first byte. If all records of a block are
+laid out like its first, comparing their bytes column by column proves that, and is much quicker than reading each.
 """
 
+from itertools import chain
 from typing import NamedTuple
 
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, InvalidBatchError
-from penstock.protocol.compiled import kafka_times
 from penstock.protocol.kafka_batch import HEADER_BYTES, seal_kafka
 from penstock.protocol.kafka_compression import compress_for_kafka
 from penstock.protocol.kafka_records import decode_records, encode_records, signed_at
+from penstock.protocol.tuples import new
+from penstock.protocol.varints import read_varint
 
-_TIMES = range(-(2**63), 2**63)
+BLOCK_RECORDS = 64
+FEWEST_COMPARED = 12
+"""Fewer records than this are read more quickly than compared."""
+MOST_COMPARED_HEADER_BYTES = 64
+_MIN_INT64, _MAX_INT64 = -(2**63), 2**63 - 1
+_WRONG_LENGTH = "its fields do not have the length that it states"
+_OFFSET_BYTES = {first: bytes(range(first, first + 0x80, 2)) for first in (0, 0x80)}
+"""The first byte of each offset delta of a block, without and with more bytes after it."""
+
+_Places = tuple[int, int, int, int, int, int, int]
+"""Where in the data a record has its timestamp delta and its offset delta, where the contents of its key and its value
+begin and end, and where it ends."""
 
 
 class RecordSurvey(NamedTuple):
@@ -25,46 +41,126 @@ class RecordSurvey(NamedTuple):
     """Whether the offset deltas are 0, 1, 2 and so on."""
 
 
-def survey_records(header: BatchHeader, data: bytes) -> RecordSurvey:
-    """Read the uncompressed records of a batch that has some. Raises InvalidBatchError."""
-    if usual := kafka_times(data, 0, header.record_count, header.base_timestamp_ms):
-        return RecordSurvey(*usual)
-    position, times, is_numbered = 0, set(), True
-    for number in range(header.record_count):
-        try:
-            time_delta, offset_delta, position = _record(data, position)
-        except IndexError:
-            raise InvalidBatchError(f"the batch ends within record {number}") from None
-        except InvalidBatchError as error:
-            raise InvalidBatchError(f"record {number} is malformed: {error}") from error
-        times.add(header.base_timestamp_ms + time_delta)
-        is_numbered &= offset_delta == number
-    if position != len(data):
-        raise InvalidBatchError(f"{header.record_count} records have {position} bytes, but the batch has {len(data)}")
-    if min(times) not in _TIMES or max(times) not in _TIMES:
+def survey_records(header: BatchHeader, data: bytes, at: int = 0) -> RecordSurvey:
+    """Read the uncompressed records of a batch that has some, which begin at `at`. Raises InvalidBatchError."""
+    start, count, is_numbered = at, header.record_count, True
+    stamps: set[int] = set()  # the timestamp deltas, in zigzag encoding
+    for number in range(0, count, BLOCK_RECORDS):
+        block = range(number, min(count, number + BLOCK_RECORDS))
+        if len(block) >= FEWEST_COMPARED:
+            places, is_right = _read(data, at, block[:1], stamps)
+            is_numbered &= is_right
+            if _are_alike(data, at, places, len(block), stamps):
+                at += len(block) * (places[-1] - at)
+                continue
+            at, block = places[-1], block[1:]
+        places, is_right = _read(data, at, block, stamps)
+        at, is_numbered = places[-1], is_numbered and is_right
+    if at != len(data):
+        raise InvalidBatchError(f"{count} records have {at - start} bytes, but the batch has {len(data) - start}")
+    times = sorted([header.base_timestamp_ms + (stamp >> 1 ^ -(stamp & 1)) for stamp in stamps])
+    smallest_ms, largest_ms = times[0], times[-1]
+    if smallest_ms < _MIN_INT64 or largest_ms > _MAX_INT64 or max(stamps) >> 64:
         raise InvalidBatchError("the timestamp of a record has more than 64 bits")
-    return RecordSurvey(min(times - {NO_TIMESTAMP}, default=NO_TIMESTAMP), max(times), is_numbered)
+    if smallest_ms == NO_TIMESTAMP != largest_ms:
+        smallest_ms = times[1]
+    return new(RecordSurvey, (smallest_ms, largest_ms, is_numbered))
 
 
-def _record(data: bytes, position: int) -> tuple[int, int, int]:
-    """Return the timestamp delta and the offset delta of a record, and where it ends."""
-    size, begin = signed_at(data, position)
-    time_delta, position = signed_at(data, begin + 1)  # after the attributes
-    offset_delta, position = signed_at(data, position)
-    headers, position = signed_at(data, _after(data, _after(data, position)))
-    for _ in range(headers):
-        if signed_at(data, position)[0] < 0:
+def _read(data: bytes, at: int, numbers: range, stamps: set[int]) -> tuple[_Places, bool]:  # noqa: C901, PLR0912, PLR0915 - see below
+    """Check records, and add to `stamps`. Return the places of the last, and whether all have their numbers as offsets.
+
+    Numbers of one or two bytes are read in place, since a call for each would take three times as long. They stay in
+    zigzag encoding, where an odd number is negative.
+    """
+    is_numbered = True
+    try:
+        for number in numbers:
+            if (size := data[at]) < 0x80:
+                at += 1
+            elif (more := data[at + 1]) < 0x80:
+                size, at = size + more * 0x80 - 0x80, at + 2
+            else:
+                size, at = read_varint(data, at)
+            time_at = at + 1  # after the attributes
+            if (stamp := data[time_at]) < 0x80:
+                offset_at = at + 2
+            else:
+                stamp, offset_at = read_varint(data, time_at)
+            stamps.add(stamp)
+            if (offset := data[offset_at]) < 0x80:
+                key_at = offset_at + 1
+            elif (more := data[offset_at + 1]) < 0x80:
+                offset, key_at = offset + more * 0x80 - 0x80, offset_at + 2
+            else:
+                offset, key_at = read_varint(data, offset_at)
+            if offset != number + number:
+                is_numbered = False
+            if (length := data[key_at]) < 0x80:
+                key_at += 1
+            else:
+                length, key_at = read_varint(data, key_at)
+            key_end = key_at if length & 1 else key_at + (length >> 1)
+            if (length := data[key_end]) < 0x80:
+                value_at = key_end + 1
+            elif (more := data[key_end + 1]) < 0x80:
+                length, value_at = length + more * 0x80 - 0x80, key_end + 2
+            else:
+                length, value_at = read_varint(data, key_end)
+            value_end = value_at if length & 1 else value_at + (length >> 1)
+            end = _after_headers(data, value_end) if data[value_end] else value_end + 1
+            if (end - at) * 2 != size:
+                raise InvalidBatchError(_WRONG_LENGTH)  # noqa: TRY301 - it gets the number of the record
+            at = end
+    except IndexError:
+        raise InvalidBatchError(f"the batch ends within record {number}") from None
+    except (InvalidBatchError, OverflowError) as error:
+        raise InvalidBatchError(f"record {number} is malformed: {error}") from error
+    return (time_at, offset_at, key_at, key_end, value_at, value_end, end), is_numbered
+
+
+def _are_alike(data: bytes, begin: int, places: _Places, count: int, stamps: set[int]) -> bool:
+    """Whether a block of `count` records is laid out like the first, which was read. If so, add to `stamps`.
+
+    The others may differ from it only in the contents of key and value, and in the low seven bits of their deltas.
+    """
+    time_at, offset_at, key_at, key_end, value_at, value_end, end = places
+    size = end - begin
+    stop = begin + count * size
+    if stop > len(data) or end - value_end > MOST_COMPARED_HEADER_BYTES:
+        return False
+    if data[offset_at:stop:size] != _OFFSET_BYTES[data[offset_at] & 0x80][:count]:
+        return False
+    before_key = chain(range(begin, time_at), range(time_at + 1, offset_at), range(offset_at + 1, key_at))
+    for at in chain(before_key, range(key_end, value_at), range(value_end, end)):
+        if data[at:stop:size].count(data[at]) != count:
+            return False
+    firsts = set(data[time_at:stop:size])
+    if len(firsts) > 1:
+        if min(firsts) < 0x80 <= max(firsts):
+            return False
+        high_bits = read_varint(data, time_at)[0] & ~0x7F
+        stamps.update([high_bits | first & 0x7F for first in firsts])
+    return True
+
+
+def _after_headers(data: bytes, position: int) -> int:
+    """Return where the headers of a record end."""
+    count, position = signed_at(data, position)
+    if count < 0:
+        raise InvalidBatchError(_WRONG_LENGTH)
+    for _ in range(count):
+        size, position = signed_at(data, position)
+        if size < 0:
             raise InvalidBatchError("a header has no name")
-        position = _after(data, _after(data, position))
-    if headers < 0 or position != begin + size:
-        raise InvalidBatchError("its fields do not have the length that it states")
-    return time_delta, offset_delta, position
+        position = _after(data, position + size)
+    return position
 
 
 def _after(data: bytes, position: int) -> int:
     """Return where a length and its content end. A negative length stands for an absent field."""
     size, position = signed_at(data, position)
-    return position + max(0, size)
+    return position + size if size > 0 else position
 
 
 def with_largest_time(header: BatchHeader, payload: bytes, largest_ms: int) -> tuple[BatchHeader, bytes]:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-import google_crc32c
 from google.protobuf.message import DecodeError
 
 from penstock.protocol.batch import (
@@ -21,8 +20,8 @@ from penstock.protocol.batch import (
     read,
     seal,
     serialized_head,
+    split,
 )
-from penstock.protocol.compiled import checked_header
 from penstock.protocol.compression import DecompressionError, decompress
 from penstock.protocol.kafka_batch import (
     HEADER_BYTES,
@@ -40,6 +39,8 @@ from penstock.protocol.transcoding import to_kafka_records, to_record_set
 from penstock.protocol.wire_format import read_message
 from penstock.v1 import record_pb2 as pb
 
+COPIED_BYTES = 16 * 1024
+"""Up to this size, parsing a whole batch is quicker than finding its records, although it copies them."""
 _NOT_A_RECORD_SET = b"\x0b"
 """Invalid records, which readers refuse just as they refuse unreadable records that a client has sent."""
 
@@ -68,13 +69,11 @@ class Conversion(NamedTuple):
 
 def check_payload(payload: bytes) -> BatchHeader:
     """Check the CRC of a stored batch, and return its header. Raises InvalidBatchError, CorruptBatchError."""
-    if usual := checked_header(payload, BatchHeader, google_crc32c.extend):
-        return usual
     if is_kafka(payload):
         return check_kafka(payload)
-    batch = _parsed(payload)
+    batch, records = (len(payload) > COPIED_BYTES and split(payload)) or (whole := _parsed(payload), whole.records)
     header = header_of(batch)
-    if crc_of(header, batch.records) != batch.crc32c:
+    if crc_of(header, records) != batch.crc32c:
         raise CorruptBatchError("the CRC-32C of the batch does not match its content")
     return header
 

@@ -8,10 +8,9 @@ table. Accepts only `bytes`, as protobuf does. Does not read records.
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
-from operator import index
+from operator import add, index, itemgetter
 from typing import Any
 
-from penstock.protocol.compiled import write_records
 from penstock.protocol.varints import varint
 from penstock.v1 import record_pb2 as pb
 
@@ -36,6 +35,7 @@ _RECORDS = [_RECORD + encoded for encoded in _VARINTS]
 _OFFSETS = [b"", *(_OFFSET + encoded for encoded in _VARINTS[1:])]
 _KEYS = [_KEY + encoded for encoded in _VARINTS]
 _VALUES = [_VALUE + encoded for encoded in _VARINTS]
+_FIELD_SIZES = [len(head) + size for size, head in enumerate(_VALUES)]
 
 
 def unrolled(stamps: Stamps, count: int) -> list[int]:
@@ -93,25 +93,13 @@ def encode_record_set(
     offset of the first one, and the timestamp of the first record of the set.
     """
     first, base_ms = (0, stamps[0][1]) if following is None else following
-    written = write_records(values, keys, headers, stamps, first, base_ms)
-    return _encode_in_python(values, keys, headers, stamps, (first, base_ms)) if written is None else written
-
-
-def _encode_in_python(
-    values: Sequence[bytes | None],
-    keys: Sequence[bytes | None] | None,
-    headers: Mapping[int, bytes],
-    stamps: Stamps,
-    following: tuple[int, int],
-) -> bytes:
-    first, base_ms = following
     parts: list[bytes] = []
     for (start, stamp_ms), (end, _) in pairwise((*stamps, (len(values), 0))):
         run = values[start:end]
         time = _timestamp_field(stamp_ms - base_ms)
         size = _common_size(run) if keys is None and not headers else None
         if size is not None:
-            parts += _encode_alike(first + start, run, time + _looked_up(_VALUES, _VALUE, [size])[0], size)
+            parts += _encode_alike(first + start, run, time + _VALUE + varint(size), size)
             continue
         own_headers = [headers.get(number, b"") for number in range(start, end)] if headers else None
         parts += _encode_each(first + start, run, None if keys is None else keys[start:end], own_headers, time)
@@ -166,24 +154,20 @@ def _encode_each(
     """Encode any records, column by column."""
     count = len(values)
     offsets = _offset_fields(start, start + count)
-    value_heads, contents, content_sizes = _columns_of(values, _VALUES, _VALUE)
-    fixed = len(time)
-    sizes = [
-        fixed + len(offset) + len(head) + size
-        for offset, head, size in zip(offsets, value_heads, content_sizes, strict=True)
-    ]
-    columns: list[Sequence[bytes]] = [offsets]
-    if time:
-        columns.append([time] * count)
+    columns: list[Sequence[bytes]] = [offsets, [time] * count] if time else [offsets]
+    lengths: Iterable[int] = map(len, offsets)
     if keys is not None:
-        key_heads, key_contents, key_sizes = _columns_of(keys, _KEYS, _KEY)
-        columns += (key_heads, key_contents)
-        sizes = [size + len(head) + own for size, head, own in zip(sizes, key_heads, key_sizes, strict=True)]
-    columns += (value_heads, contents)
+        heads, contents, sizes = _columns_of(keys, _KEYS, _KEY)
+        columns += (heads, contents)
+        lengths = map(add, lengths, sizes, strict=True)
+    heads, contents, sizes = _columns_of(values, _VALUES, _VALUE)
+    columns += (heads, contents)
     if headers is not None:
         columns.append(headers)
-        sizes = [size + len(own) for size, own in zip(sizes, headers, strict=True)]
-    columns.insert(0, _looked_up(_RECORDS, _RECORD, sizes))
+        lengths = map(add, lengths, map(len, headers), strict=True)
+    fixed = len(time)
+    totals = [fixed + one + other for one, other in zip(lengths, sizes, strict=True)]
+    columns.insert(0, _looked_up(_RECORDS, _RECORD, totals))
     woven = [b""] * (len(columns) * count)
     for slot, column in enumerate(columns):
         woven[slot :: len(columns)] = column
@@ -193,22 +177,20 @@ def _encode_each(
 def _columns_of(
     contents: Sequence[bytes | None], table: Sequence[bytes], tag: bytes
 ) -> tuple[Sequence[bytes], Sequence[bytes], Sequence[int]]:
-    """Return the bytes before each content (none if it is absent), the contents, and their sizes."""
+    """Return the bytes before each content (none if it is absent), the contents, and the size of both together."""
     try:
-        sizes = list(map(len, contents))  # type: ignore[arg-type]  # None has no length: below
-    except TypeError:
+        sizes = [len(content) for content in contents]  # type: ignore[arg-type]  # None has no length: below
+        looked_up = itemgetter(*sizes, 0)  # with one number alone, it would return no tuple
+        return looked_up(table)[:-1], contents, looked_up(_FIELD_SIZES)[:-1]  # type: ignore[return-value]  # no None
+    except TypeError, IndexError:
         present = [content or b"" for content in contents]
-        sizes = list(map(len, present))
-        heads = _looked_up(table, tag, sizes)
-        heads = [b"" if content is None else head for content, head in zip(contents, heads, strict=True)]
-        return heads, present, sizes
-    return _looked_up(table, tag, sizes), contents, sizes  # type: ignore[return-value]  # none of them is None
+    heads = _looked_up(table, tag, list(map(len, present)))
+    heads = [b"" if content is None else head for content, head in zip(contents, heads, strict=True)]
+    return heads, present, list(map(add, map(len, heads), map(len, present), strict=True))
 
 
 def _looked_up(table: Sequence[bytes], tag: bytes, numbers: Sequence[int]) -> list[bytes]:
     """Return tag and varint of each number. `table` contains those below TABLE_SIZE."""
-    if max(numbers) < TABLE_SIZE:
-        return list(map(table.__getitem__, numbers))
     return [table[number] if number < TABLE_SIZE else tag + varint(number) for number in numbers]
 
 

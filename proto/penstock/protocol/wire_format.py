@@ -6,9 +6,11 @@ on its own library (`check_encoding`), and what an earlier version has stored mu
 (`read_message`).
 """
 
+import re
 from collections.abc import Iterator, Mapping
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
+from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from penstock.protocol.varints import MAX_VARINT_BYTES, read_varint, varint
@@ -21,6 +23,8 @@ MAX_FIELDS = 64
 """The most fields that a batch may have. It has 12 today."""
 _VARINT, _LENGTH, _START_GROUP, _END_GROUP = 0, 2, 3, 4
 _FIXED_BYTES = {1: 8, 5: 4, _START_GROUP: 0, _END_GROUP: 0}
+_64_BITS = rb"(?:[\x80-\xff]{0,8}+[\x00-\x7f]|[\x80-\xff]{9}[\x00\x01])"
+_SHORTEST = rb"(?:[\x80-\xff]{0,4}+[\x01-\x7f]|\x00)"
 
 
 def check_encoding(data: bytes) -> None:
@@ -39,6 +43,20 @@ def check_encoding(data: bytes) -> None:
         numbers.add(number)
         if len(numbers) > MAX_FIELDS:
             raise DecodeError(f"it has more than {MAX_FIELDS} fields")
+
+
+def head_pattern(descriptor: Any) -> re.Pattern[bytes]:
+    """Return a pattern for a message of numbers and a last field of bytes, up to the content of that field.
+
+    It matches what libraries write: known fields in the order of their numbers. Its group is the numbers. If the length
+    that follows them and its tag is that of the rest, the message would pass `check_encoding`.
+    """
+    *numbers, last = sorted(descriptor.fields, key=lambda field: field.number)
+    head = b""
+    for field in numbers:
+        wire_type, value = (5, b".{4}") if field.type == FieldDescriptor.TYPE_FIXED32 else (_VARINT, _64_BITS)
+        head += b"(?:%b%b|)" % (re.escape(varint(field.number << 3 | wire_type)), value)
+    return re.compile(b"(%b)%b%b" % (head, re.escape(varint(last.number << 3 | _LENGTH)), _SHORTEST), re.DOTALL)
 
 
 def read_message(kind: type[M], data: bytes, nesting: Nesting) -> M:

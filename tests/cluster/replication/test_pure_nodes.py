@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,6 @@ import pytest
 from penstock.client import Admin, Producer
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.protocol import compiled
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import healthy, read_all
 from tests.cluster.writing import Writer, check
@@ -25,7 +25,7 @@ def with_pure(plan, node_ids):
 
 
 def check_who_is_pure(cluster, node_ids):
-    if sys.platform == "linux" and compiled.checked_header is not compiled.decline_header:
+    if sys.platform == "linux" and find_spec("penstock.protocol.http2.compiled_session"):
         maps = {node_id: Path(f"/proc/{cluster.process(node_id).pid}/maps").read_text() for node_id in cluster.node_ids}
         assert {node_id for node_id, text in maps.items() if "/compiled_" not in text} == node_ids
 

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.node.listeners.kafka.records.sequences import arrival_of
 from penstock.node.requests import validation
-from penstock.node.requests.validation import admit, admit_kafka, admit_usual_kafka
+from penstock.node.requests.validation import admit, admit_kafka, admit_unread_kafka
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.errors import PenstockError
@@ -198,7 +198,7 @@ def test_fields_that_kafka_ignores_are_cleared(name, config) -> None:
     sent = with_field(right, *IGNORED[name])
     expected = admit_kafka(right, topic(config), NOW)
     assert admit_kafka(sent, topic(config), NOW) == expected
-    assert admit_usual_kafka(sent, topic(config), NOW, lambda _: True) in (expected, None)
+    assert admit_unread_kafka(sent, topic(config), NOW, lambda _: True) in (expected, None)
     assert arrival_of("t", 0, sent, 1) is None
 
 
@@ -226,6 +226,6 @@ def test_decompression_is_limited() -> None:
 @pytest.mark.parametrize("claimed", [-1, NOW - 1, NOW + 9, NOW + 2 * HOUR])
 def test_the_quick_check_believes_no_header_that_gives_a_reason_for_doubt(compression, config, claimed) -> None:
     sent = claiming([NOW, NOW + 9], compression, max_timestamp_ms=claimed)
-    quick = admit_usual_kafka(sent, topic(config), NOW, lambda _: True)
+    quick = admit_unread_kafka(sent, topic(config), NOW, lambda _: True)
     assert quick in (None, admit_kafka(sent, topic(config), NOW))
-    assert quick or claimed != NOW + 9 or config is TIMED
+    assert quick or claimed != NOW + 9 or config is TIMED or compression == "none"

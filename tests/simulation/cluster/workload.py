@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from penstock.client import NewRecord, PenstockError, Producer
 from penstock.internal.v1 import controller_pb2
 from penstock.protocol.errors import PenstockError as ProtocolError
-from tests.simulation.cluster import cleaning, copying, kafka_port, kept, python_twins
+from tests.simulation.cluster import cleaning, copying, kafka_port, kept
 from tests.simulation.cluster import history as rules
 from tests.simulation.cluster.clients import (
     AdminClient,
@@ -161,7 +161,6 @@ class Workload:
 
     def start(self) -> None:
         """Make the topics; the others follow when they are there."""
-        self._in_place.enter_context(python_twins.in_place(self._world.seed))
         if self.crowds:
             self._in_place.enter_context(kafka_port.in_place())
         if self._world.options.publishers:

@@ -50,11 +50,11 @@ from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.validation import (
-    RECORDS_IN_LOOP_BYTES,
     UNPACKED_IN_LOOP_BYTES,
     admit_kafka,
-    admit_usual_kafka,
+    admit_unread_kafka,
     check_transactions,
+    is_quick_to_admit,
     refuse_producers,
 )
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
@@ -64,6 +64,7 @@ from penstock.protocol.reasons import Outcome, Reason
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.v1 import common_pb2 as common
+from penstock.v1.record_pb2 import COMPRESSION_NONE
 
 IDS_SINCE = 13  # from this version on, Produce names topics by id
 EPOCHS_RISE_SINCE = 12
@@ -176,8 +177,8 @@ class _DelayedProduce:
         if len(batch.records) > MAX_BATCH_BYTES or topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
             may_wait = False  # append times must stay in the order of the log
         leading = None if may_wait and key in lists.open else self._locator.leader_of(*key)
-        usual = admit_usual_kafka(batch.records, topic, self._now_ms, self._believes)
-        if (admitted := usual or self._admit_quickly(batch)) is None:
+        unread = admit_unread_kafka(batch.records, topic, self._now_ms, self._believes)
+        if (admitted := unread or self._admit_quickly(batch)) is None:
             return False
         if leading is not None:
             if not may_wait or leading.waiting_appends < CROWD:
@@ -218,7 +219,9 @@ class _DelayedProduce:
     def _sampled(
         self, batch: _ProducedPartitionBatch, header: BatchHeader, payload: bytes
     ) -> tuple[BatchHeader, bytes]:
-        """Note whether a batch that was read has been corrected. Return its header and payload."""
+        """Note whether a compressed batch that was read has been corrected. Return its header and payload."""
+        if header.compression == COMPRESSION_NONE:
+            return header, payload
         is_stamped = batch.topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND
         if is_stamped or payload.startswith(batch.records[PREFIX_BYTES:]):
             self._sampler.on_right(len(batch.records))
@@ -229,7 +232,7 @@ class _DelayedProduce:
     def _admit_quickly(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
         """Check a batch whose records must be read, on the loop. None: a thread must do it."""
         heavy, began_s = self._context.connection.limits.heavy, perf_counter()
-        if len(batch.records) > RECORDS_IN_LOOP_BYTES or heavy.left_us <= 0:  # or this loop turn has no time left
+        if not is_quick_to_admit(batch.records) or heavy.left_us <= 0:  # or this loop turn has no time left
             return None
         try:
             schemas = self._locator.schemas
@@ -313,8 +316,8 @@ class _DelayedProduce:
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)  # raises before the costly checks if this node does not lead
-        usual = admit_usual_kafka(batch.records, batch.topic, self._now_ms, self._believes)
-        header, payload = usual or self._admit_quickly(batch) or await self._admit_in_thread(batch)
+        unread = admit_unread_kafka(batch.records, batch.topic, self._now_ms, self._believes)
+        header, payload = unread or self._admit_quickly(batch) or await self._admit_in_thread(batch)
         if not self._context.permissions.caller.is_open:
             await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
         leading = self._leading(batch)

@@ -1,4 +1,4 @@
-"""Decides which of a connection's batches are read, of those that are costly to read (ADR 24). Pure.
+"""Decides which of a connection's compressed batches are read (ADR 24). Pure.
 
 A library that writes wrong headers does so from its first batches on. So a connection's first batches are all read,
 and then a share of them. After one that was wrong, all are read.

@@ -21,7 +21,7 @@ from penstock.node.partitions.replication.events import LeaderAndIsr
 from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.node.partitions.replication.source import FollowerStream
 from penstock.node.partitions.replication.tail import TailCacheBudget
-from penstock.node.partitions.replication.wire import REQUESTS, RESPONSES
+from penstock.node.partitions.replication.wire import read_request, read_response
 from penstock.protocol.address import Address
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -123,7 +123,7 @@ class Pair:
         sent: asyncio.Queue[bytes] = asyncio.Queue()
 
         async def read() -> object:
-            return REQUESTS.read(await sent.get())
+            return read_request(await sent.get())
 
         self.link = ReplicaFetcher(self.follower, 1, random.Random(0), lambda: self._streams)
         self.stream = FollowerStream(self.leader, SimpleNamespace(read=read))
@@ -134,12 +134,12 @@ class Pair:
 
     def up(self) -> None:
         """The follower's message arrives."""
-        self.stream._take(*REQUESTS.read(self.link._message()))
+        self.stream._take(*read_request(self.link._message()))
 
     def down(self) -> None:
         """The leader's message arrives."""
         self.stream._on_progress_due()
-        self.link._take(*RESPONSES.read(self.stream._message()))
+        self.link._take(*read_response(self.stream._message()))
 
     def settle(self) -> None:
         """Everything that was appended is committed, and the follower knows it."""

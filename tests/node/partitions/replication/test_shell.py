@@ -5,7 +5,7 @@ import pytest
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.partitions.replication.events import InvariantViolationError
 from penstock.node.partitions.replication.leader import LeaderCore
-from penstock.node.partitions.replication.wire import REQUESTS
+from penstock.node.partitions.replication.wire import read_request
 from penstock.protocol.reasons import Reason
 from penstock.storage import MoveStart, Outcome, StorageError, Truncate
 from tests.node.partitions.followers.pair import Pair, pair_with
@@ -68,7 +68,7 @@ async def test_rule_11_a_late_opening_in_a_former_stream_does_not_displace_the_p
     former, late = pair.stream, pair.link._message()
     await pair.connect()
     pair.up()
-    former._take(*REQUESTS.read(late))
+    former._take(*read_request(late))
     pair.settle()
     pair.write()
     assert pair.leader.partition.high_watermark == 1

@@ -11,7 +11,7 @@ from penstock.node.partitions.replication import source
 from penstock.node.partitions.replication.events import ReplicaSessionKey
 from penstock.node.partitions.replication.source import FollowerSession, FollowerStream
 from penstock.node.partitions.replication.tail import LogTailCache, TailCacheBudget
-from penstock.node.partitions.replication.wire import REQUESTS, SLOTS_PER_STREAM, ReplicateRequestFields
+from penstock.node.partitions.replication.wire import SLOTS_PER_STREAM, ReplicateRequestFields, read_request
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.storage import LogBatch, PartitionKey, StorageError
 
@@ -197,7 +197,7 @@ async def test_a_fetch_in_the_same_message_as_the_opening_of_its_session_is_hear
     host: Any = SimpleNamespace(replica=lambda _: shell)
     stream = FollowerStream(host, None)
     fetch = pb.FetchPartition(slot=1, position=pb.FetchPosition(fetch_offset=5))
-    stream._take(*REQUESTS.read(pb.ReplicateRequest(opens=[opening(1, 4)], fetches=[fetch]).SerializeToString()))
+    stream._take(*read_request(pb.ReplicateRequest(opens=[opening(1, 4)], fetches=[fetch]).SerializeToString()))
     assert shell.told == [("open", 4), ("fetch", 5)]
 
 
@@ -205,5 +205,5 @@ async def test_a_slot_beyond_the_last_one_ends_the_stream_so_that_the_follower_b
     shell = Shell()
     host: Any = SimpleNamespace(replica=lambda _: shell)
     stream = FollowerStream(host, None)
-    stream._take(*REQUESTS.read(pb.ReplicateRequest(opens=[opening(SLOTS_PER_STREAM, 4)]).SerializeToString()))
+    stream._take(*read_request(pb.ReplicateRequest(opens=[opening(SLOTS_PER_STREAM, 4)]).SerializeToString()))
     assert (shell.told, stream._closing.is_set()) == ([], True)

@@ -7,12 +7,13 @@ from penstock.node.partitions import producer_state
 from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replication.tail import BATCH_OVERHEAD_BYTES, LogTailCache, TailCacheBudget
 from penstock.node.partitions.replication.wire import (
-    RESPONSES,
     ReplicateResponseFields,
     batches_of,
+    read_response,
     seed_message,
     seed_of,
     size_of,
+    write_response,
 )
 from penstock.node.partitions.requests import OffsetWaitQueue
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of
@@ -30,7 +31,7 @@ def batch(base: int, size: int = 10, producer: int = 7, sequence: int | None = N
 @pytest.mark.parametrize("size", [0, 1, 100, 127, 128, 20_000, 3_000_000])
 def test_batches_and_progress_come_through_whole(size: int) -> None:
     batches = (batch(0, size), batch(1, size, producer=-5))
-    data = RESPONSES.write(ReplicateResponseFields([(300, True, batches)], [(9, 1, 2, 3, 4, 0)]))
+    data = write_response(ReplicateResponseFields([(300, True, batches)], [(9, 1, 2, 3, 4, 0)]))
     response = pb.ReplicateResponse.FromString(data)
     (append,), (progress,) = response.appends, response.progress
     assert (append.slot, append.cold) == (300, True)
@@ -41,7 +42,7 @@ def test_batches_and_progress_come_through_whole(size: int) -> None:
     assert progress == pb.PartitionProgress(
         slot=9, high_watermark=1, log_start_offset=2, passed_offset=3, announced_start=4, last_stable_offset=0
     )
-    ((_, _, received),) = RESPONSES.read(data)[0].appends
+    ((_, _, received),) = read_response(data)[0].appends
     assert batches_of(received) == (batches, [(0, 1, 4), (1, 2, 4)], size_of(batches))
 
 
