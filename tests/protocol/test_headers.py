@@ -11,6 +11,7 @@ from penstock.protocol import batch, kafka_survey
 from penstock.protocol import payload as payloads
 from penstock.protocol.batch import (
     BatchHeader,
+    CorruptBatchError,
     InvalidBatchError,
     check_record_batch,
     serialized_head,
@@ -87,6 +88,14 @@ def test_the_records_of_a_usual_batch_are_not_copied(size: int) -> None:
     assert (head.records, len(records)) == (b"", size)
     assert records.obj is payload
     assert check_record_batch(payload) == payloads.check_payload(payload) == USUAL
+
+
+@pytest.mark.parametrize("compression", [-1, 256])
+def test_a_damaged_compression_is_reported_as_damage(compression: int) -> None:
+    damaged = RecordBatch.FromString(serialized_head(USUAL, b"records") + b"records")
+    damaged.compression = compression
+    with pytest.raises(CorruptBatchError):
+        payloads.check_payload(damaged.SerializeToString())
 
 
 def test_kafkas_form_is_no_record_batch() -> None:

@@ -121,8 +121,13 @@ def header_of(batch: pb.RecordBatch) -> BatchHeader:
 
 
 def crc_of(header: BatchHeader, records: bytes | memoryview) -> int:
-    """Return the CRC-32C of the canonical header (big-endian, fixed width) and the compressed records."""
+    """Return the CRC-32C of the canonical header (big-endian, fixed width) and the compressed records.
+
+    The result is -1, which no batch states, if damage has left a compression that does not fit into that header.
+    """
     compression, count, size, base_ms, max_ms, producer_id, epoch, sequence, transactional, control = header
+    if not 0 <= compression <= 0xFF:
+        return -1
     flags = (_TRANSACTIONAL if transactional else 0) | (_CONTROL if control else 0)
     canonical = _CANONICAL.pack(compression, count, size, base_ms, max_ms, producer_id, epoch, sequence, flags)
     crc: int = google_crc32c.extend(google_crc32c.value(canonical), records)
