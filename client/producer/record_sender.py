@@ -189,7 +189,7 @@ class RecordSender(Generic[V, K]):
                 self._dispatcher.hold(topic, (value, key, headers, timestamp_ms, partition, request_id, on_delivery))  # type: ignore[arg-type]  # they are bytes now
                 return
         try:  # key and value are bytes now, or of a wrong type
-            # The fast path is `batch.add`. If it declines, `append` makes all checks and begins a batch if need be.
+            # The fast path is `batch.add`. Otherwise `append` makes all checks, and begins a batch if need be.
             lane = route.sticky if key is None and partition is None else route.lane_of(key, partition, value)  # type: ignore[arg-type]  # bytes
             batch = lane.open
             if batch is None or headers or request_id or not batch.add(key, value, timestamp_ms, on_delivery):  # type: ignore[arg-type]  # bytes

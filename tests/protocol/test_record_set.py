@@ -81,6 +81,15 @@ def test_runs_of_records_of_one_size_are_what_protobuf_makes_of_them(runs: list[
     assert by_hand(rows) == by_protobuf(rows)
 
 
+@given(
+    st.lists(st.tuples(st.integers(1, 3 * MIN_UNIFORM_RECORDS), STAMPS), min_size=1, max_size=5), st.integers(0, 200)
+)
+@example([(20, 0), (20, TABLE_SIZE // 2 - 1), (20, TABLE_SIZE // 2), (20, -TABLE_SIZE // 2), (20, 0)], 5)
+def test_records_of_one_size_keep_their_timestamps(runs: list[tuple[int, int]], size: int) -> None:
+    rows: list[Row] = [(None, b"v" * size, stamp, []) for count, stamp in runs for _ in range(count)]
+    assert by_hand(rows) == by_protobuf(rows)
+
+
 def test_an_absent_value_among_others_of_one_size_stays_absent() -> None:
     rows: list[Row] = [(None, b"" if number != 5 else None, 0, []) for number in range(20)]
     assert by_hand(rows) == by_protobuf(rows)

@@ -17,7 +17,7 @@ from penstock.v1 import record_pb2 as pb
 TABLE_SIZE = 4096
 """Smaller numbers are looked up in a table, larger ones are computed."""
 MIN_UNIFORM_RECORDS = 8
-"""A run of at least this many records with one size and timestamp is encoded all at once."""
+"""Records of one size are encoded run by run if this many have the same timestamp, on average."""
 OPENING_TABLES = 24
 """Number of cached tables with the first bytes of records. Each is for one record size and has up to TABLE_SIZE
 entries."""
@@ -33,16 +33,17 @@ Stamps = Sequence[tuple[int, int]]
 _VARINTS = [varint(number) for number in range(TABLE_SIZE)]
 _RECORDS = [_RECORD + encoded for encoded in _VARINTS]
 _OFFSETS = [b"", *(_OFFSET + encoded for encoded in _VARINTS[1:])]
+_TIMESTAMPS = [b"", *(_TIMESTAMP + encoded for encoded in _VARINTS[1:])]
 _KEYS = [_KEY + encoded for encoded in _VARINTS]
 _VALUES = [_VALUE + encoded for encoded in _VARINTS]
 _FIELD_SIZES = [len(head) + size for size, head in enumerate(_VALUES)]
 
 
-def unrolled(stamps: Stamps, count: int) -> list[int]:
-    """Return the timestamp of each of `count` records, in order."""
-    out: list[int] = []
-    for (start, stamp_ms), (end, _) in pairwise((*stamps, (count, 0))):
-        out += [stamp_ms] * (end - start)
+def unrolled[T](stamps: Sequence[tuple[int, T]], count: int) -> list[T]:
+    """Return the timestamp of each of `count` records, in order. `stamps` are runs, as in `Stamps`."""
+    out: list[T] = []
+    for (start, stamp), (end, _) in pairwise((*stamps, (count, stamps[0][1]))):
+        out += [stamp] * (end - start)
     return out
 
 
@@ -80,42 +81,32 @@ def encode_headers(headers: Iterable[tuple[str, bytes | None]]) -> bytes:
 
 
 def encode_record_set(
-    values: Sequence[bytes | None],
-    keys: Sequence[bytes | None] | None,
-    headers: Mapping[int, bytes],
-    stamps: Stamps,
-    following: tuple[int, int] | None = None,
+    values: Sequence[bytes | None], keys: Sequence[bytes | None] | None, headers: Mapping[int, bytes], stamps: Stamps
 ) -> bytes:
     """Serialize records in order. Offsets count from 0, and timestamps are relative to the first one.
 
     The functions above must have checked all arguments. `keys` is None if no record has a key. `headers` is keyed by
-    the record's index, as returned by `encode_headers`. If the records follow others in their set, `following` has the
-    offset of the first one, and the timestamp of the first record of the set.
+    the record's index, as returned by `encode_headers`.
     """
-    first, base_ms = (0, stamps[0][1]) if following is None else following
-    parts: list[bytes] = []
-    for (start, stamp_ms), (end, _) in pairwise((*stamps, (len(values), 0))):
-        run = values[start:end]
-        time = _timestamp_field(stamp_ms - base_ms)
-        size = _common_size(run) if keys is None and not headers else None
-        if size is not None:
-            parts += _encode_alike(first + start, run, time + _VALUE + varint(size), size)
-            continue
-        own_headers = [headers.get(number, b"") for number in range(start, end)] if headers else None
-        parts += _encode_each(first + start, run, None if keys is None else keys[start:end], own_headers, time)
-    return b"".join(parts)
+    count, base_ms = len(values), stamps[0][1]
+    times = [(start, _timestamp_field(stamp_ms - base_ms)) for start, stamp_ms in stamps]
+    may_be_alike = keys is None and not headers and count >= len(times) * MIN_UNIFORM_RECORDS
+    if may_be_alike and (size := _common_size(values)) is not None:
+        parts: list[bytes] = []
+        for (start, time), (end, _) in pairwise((*times, (count, b""))):
+            parts += _encode_alike(start, values[start:end], time + _VALUE + varint(size), size)
+        return b"".join(parts)
+    own_headers = [headers.get(number, b"") for number in range(count)] if headers else None
+    return b"".join(_encode_each(values, keys, own_headers, unrolled(times, count) if len(times) > 1 else None))
 
 
-def _common_size(run: Sequence[bytes | None]) -> int | None:
-    """Return the size of the run's values if they all have the same size and there are many. None otherwise."""
-    first = run[0]
-    if len(run) < MIN_UNIFORM_RECORDS or first is None:
-        return None
+def _common_size(values: Sequence[bytes | None]) -> int | None:
+    """Return the size of the values if they all have the same. None otherwise."""
     try:
-        alike = len(set(map(len, run))) == 1  # type: ignore[arg-type]  # None has no length: see below
+        sizes = set(map(len, values))  # type: ignore[arg-type]  # None has no length: see below
     except TypeError:
         return None
-    return len(first) if alike else None
+    return sizes.pop() if len(sizes) == 1 else None
 
 
 def _encode_alike(start: int, run: Sequence[bytes | None], middle: bytes, size: int) -> Sequence[bytes]:
@@ -145,29 +136,29 @@ def _opening(offset: bytes, following: int) -> bytes:
 
 
 def _encode_each(
-    start: int,
     values: Sequence[bytes | None],
     keys: Sequence[bytes | None] | None,
     headers: Sequence[bytes] | None,
-    time: bytes,
+    times: Sequence[bytes] | None,
 ) -> Sequence[bytes]:
-    """Encode any records, column by column."""
+    """Encode any records, column by column. `headers` and `times` are encoded already."""
     count = len(values)
-    offsets = _offset_fields(start, start + count)
-    columns: list[Sequence[bytes]] = [offsets, [time] * count] if time else [offsets]
+    offsets = _offset_fields(0, count)
+    columns: list[Sequence[bytes]] = [offsets]
     lengths: Iterable[int] = map(len, offsets)
+    if times is not None:
+        columns.append(times)
+        lengths = map(add, lengths, map(len, times))
     if keys is not None:
         heads, contents, sizes = _columns_of(keys, _KEYS, _KEY)
         columns += (heads, contents)
-        lengths = map(add, lengths, sizes, strict=True)
+        lengths = map(add, lengths, sizes)
     heads, contents, sizes = _columns_of(values, _VALUES, _VALUE)
     columns += (heads, contents)
     if headers is not None:
         columns.append(headers)
-        lengths = map(add, lengths, map(len, headers), strict=True)
-    fixed = len(time)
-    totals = [fixed + one + other for one, other in zip(lengths, sizes, strict=True)]
-    columns.insert(0, _looked_up(_RECORDS, _RECORD, totals))
+        lengths = map(add, lengths, map(len, headers))
+    columns.insert(0, _looked_up(_RECORDS, _RECORD, list(map(add, lengths, sizes))))
     woven = [b""] * (len(columns) * count)
     for slot, column in enumerate(columns):
         woven[slot :: len(columns)] = column
@@ -202,6 +193,5 @@ def _offset_fields(start: int, end: int) -> list[bytes]:
 
 def _timestamp_field(delta_ms: int) -> bytes:
     """Return the field in zigzag encoding. It is omitted if it is 0."""
-    if delta_ms == 0:
-        return b""
-    return _TIMESTAMP + varint(delta_ms << 1 if delta_ms > 0 else (-delta_ms << 1) - 1)
+    number = delta_ms << 1 if delta_ms >= 0 else (-delta_ms << 1) - 1
+    return _TIMESTAMPS[number] if number < TABLE_SIZE else _TIMESTAMP + varint(number)
