@@ -237,10 +237,14 @@ def row_length(buffer: memoryview, at: int) -> int:
 def head_of(row: bytes) -> BatchHead:
     """Read the head of a batch's row that is known to be intact. Its payload may be missing."""
     fields = _BATCH.unpack_from(row, CRC_BYTES)
-    # The last two fields are the lengths of payload and undo data.
-    undo = row[BATCH_ROW_BYTES : BATCH_ROW_BYTES + fields[-1]]
+    position, crc, last_offset, leader_epoch, append_time_ms, timestamp_type, since_ms = fields[:7]
+    header, (size, undo_size) = tuple.__new__(BatchHeader, fields[7:-2]), fields[-2:]
+    undo = row[BATCH_ROW_BYTES : BATCH_ROW_BYTES + undo_size]
     # `new` is a fast constructor.
-    return new(BatchHead, (*fields[:7], new(BatchHeader, fields[7:-2]), fields[-2], undo))
+    return new(
+        BatchHead,
+        (position, crc, last_offset, leader_epoch, append_time_ms, timestamp_type, since_ms, header, size, undo),
+    )
 
 
 def batch_of(local: int, base_offset: int, head: BatchHead, payload: bytes) -> LogBatch:
