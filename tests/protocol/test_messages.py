@@ -21,6 +21,7 @@ pytestmark = pytest.mark.long
 INT32, INT64 = (st.just(0) | st.integers(-(2**bits), 2**bits - 1) for bits in (31, 63))
 UINT32, UINT64 = (st.just(0) | st.integers(0, 2**bits - 1) for bits in (32, 64))
 BYTES = st.binary(max_size=4)
+PAYLOADS = BYTES | st.just(b"x" * 3 * wire.LARGE_BATCH_BYTES)
 STORED = "base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type"
 REPORTED = "slot high_watermark log_start_offset passed_offset announced_start last_stable_offset"
 
@@ -43,7 +44,7 @@ def test_a_followers_request(epoch, fetches, hot, cold) -> None:
 
 
 @given(
-    few(UINT32, st.booleans(), few(INT64, INT64, INT32, INT64, st.none(), BYTES, st.integers(0, 3))),
+    few(UINT32, st.booleans(), few(INT64, INT64, INT32, INT64, st.none(), PAYLOADS, st.integers(0, 3))),
     few(UINT32, INT64, INT64, INT64, INT64, st.none() | INT64),
 )
 def test_a_leaders_response(appends, progress) -> None:

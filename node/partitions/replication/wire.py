@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from penstock.internal.v1 import replication_pb2 as pb
+from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.partitions.replication.events import (
     BatchOffsetRange,
     FollowerPosition,
@@ -20,6 +21,7 @@ from penstock.node.partitions.replication.events import (
 from penstock.protocol.batch import CorruptBatchError
 from penstock.protocol.payload import check_payload
 from penstock.protocol.tuples import new
+from penstock.protocol.wire_format import field_opening
 from penstock.storage import EpochStart, LogBatch, ReplicaSeed
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
@@ -29,6 +31,8 @@ SLOTS_PER_STREAM = 1_000_000
 """Number of sessions that one stream may open during its life. Then the follower opens a new stream."""
 SEED_CREDIT = 2
 """The number of seed portions that may be in flight on one stream. It bounds their share of a follower's commit."""
+LARGE_BATCH_BYTES = 16 * 1024
+"""Larger batches are joined to their message, since protobuf would copy them three times."""
 REFUSALS = {
     ReplicaSessionRefusal.NOT_LEADER: pb.REFUSAL_REASON_NOT_LEADER,
     ReplicaSessionRefusal.NOT_REPLICA: pb.REFUSAL_REASON_NOT_REPLICA,
@@ -88,10 +92,19 @@ def read_request(data: bytes) -> tuple[ReplicateRequestFields, pb.ReplicateReque
 
 def write_response(fields: ReplicateResponseFields) -> bytes:
     """Serialize a response. To add other fields, append another serialized response that has them."""
-    response = pb.ReplicateResponse()
+    response, parts = pb.ReplicateResponse(), []
     appends, progress = fields
-    if appends:
-        _add_appends(response, appends)
+    for slot, cold, batches in appends:
+        if size_of(batches) > LARGE_BATCH_BYTES * len(batches):
+            parts += (response.SerializeToString(), *_large_append(slot, cold, batches))
+            response = pb.ReplicateResponse()
+            continue
+        append = response.appends.add()
+        append.slot = slot
+        if cold:
+            append.cold = True
+        for batch in batches:
+            _set_batch(append.batches.add(), batch)
     for slot, high_watermark, log_start, passed_offset, announced_start, last_stable in progress:
         reported = response.progress.add()
         reported.slot, reported.high_watermark, reported.passed_offset = slot, high_watermark, passed_offset
@@ -99,21 +112,21 @@ def write_response(fields: ReplicateResponseFields) -> bytes:
             reported.log_start_offset, reported.announced_start = log_start, announced_start
         if last_stable is not None:
             reported.last_stable_offset = last_stable
-    return response.SerializeToString()
+    return b"".join((*parts, response.SerializeToString())) if parts else response.SerializeToString()
 
 
-def _add_appends(response: pb.ReplicateResponse, appends: list[Appended]) -> None:
-    add = response.appends.add
-    for slot, cold, batches in appends:
-        append = add()
-        append.slot = slot
-        if cold:
-            append.cold = True
-        for batch in batches:
-            one: Any = append.batches.add()  # the timestamp type is a plain int
-            one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms, _, one.batch, one.timestamp_type = (
-                batch
-            )
+def _set_batch(one: Any, batch: Stored) -> None:
+    one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms, _, one.batch, one.timestamp_type = batch
+
+
+def _large_append(slot: int, cold: bool, batches: Sequence[Stored]) -> list[bytes]:
+    """Return the parts of a serialized response with this one append. The payloads are among them."""
+    parts = [pb.PartitionAppend(slot=slot, cold=cold).SerializeToString()]
+    for base_offset, last_offset, epoch, time_ms, _, payload, timestamp_type in batches:
+        _set_batch(one := StoredBatch(), (base_offset, last_offset, epoch, time_ms, None, b"", timestamp_type))
+        head = one.SerializeToString() + field_opening(StoredBatch.BATCH_FIELD_NUMBER, len(payload))
+        parts += (field_opening(pb.PartitionAppend.BATCHES_FIELD_NUMBER, len(head) + len(payload)), head, payload)
+    return [field_opening(_APPENDS.number, sum(map(len, parts))), *parts]
 
 
 def read_response(data: bytes) -> tuple[ReplicateResponseFields, pb.ReplicateResponse | None]:

@@ -59,6 +59,11 @@ def head_pattern(descriptor: Any) -> re.Pattern[bytes]:
     return re.compile(b"(%b)%b%b" % (head, re.escape(varint(last.number << 3 | _LENGTH)), _SHORTEST), re.DOTALL)
 
 
+def field_opening(number: int, size: int) -> bytes:
+    """Return tag and length of a field whose content has `size` bytes, for a caller that must not copy the content."""
+    return varint(number << 3 | _LENGTH) + varint(size)
+
+
 def read_message(kind: type[M], data: bytes, nesting: Nesting) -> M:
     """Parse a message, also if the installed library refuses its padded tags or lengths. Raises DecodeError."""
     try:
