@@ -148,17 +148,17 @@ def _encode_each(
     lengths: Iterable[int] = map(len, offsets)
     if times is not None:
         columns.append(times)
-        lengths = map(add, lengths, map(len, times))
+        lengths = map(add, lengths, map(len, times), strict=True)
     if keys is not None:
         heads, contents, sizes = _columns_of(keys, _KEYS, _KEY)
         columns += (heads, contents)
-        lengths = map(add, lengths, sizes)
+        lengths = map(add, lengths, sizes, strict=True)
     heads, contents, sizes = _columns_of(values, _VALUES, _VALUE)
     columns += (heads, contents)
     if headers is not None:
         columns.append(headers)
-        lengths = map(add, lengths, map(len, headers))
-    columns.insert(0, _looked_up(_RECORDS, _RECORD, list(map(add, lengths, sizes))))
+        lengths = map(add, lengths, map(len, headers), strict=True)
+    columns.insert(0, _looked_up(_RECORDS, _RECORD, list(map(add, lengths, sizes, strict=True))))
     woven = [b""] * (len(columns) * count)
     for slot, column in enumerate(columns):
         woven[slot :: len(columns)] = column
