@@ -221,11 +221,14 @@ def test_decompression_is_limited() -> None:
     assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW, unpacked_bytes=2000)) is Reason.INVALID_BATCH
 
 
-@pytest.mark.parametrize("compression", ["none", "snappy"])
+def test_an_uncompressed_batch_is_never_believed() -> None:
+    assert admit_unread_kafka(claiming([NOW, NOW + 9]), topic(TopicConfig()), NOW, lambda _: True) is None
+
+
 @pytest.mark.parametrize("config", [TopicConfig(), TIMED, APPENDED])
 @pytest.mark.parametrize("claimed", [-1, NOW - 1, NOW + 9, NOW + 2 * HOUR])
-def test_the_quick_check_believes_no_header_that_gives_a_reason_for_doubt(compression, config, claimed) -> None:
-    sent = claiming([NOW, NOW + 9], compression, max_timestamp_ms=claimed)
+def test_the_quick_check_believes_no_header_that_gives_a_reason_for_doubt(config, claimed) -> None:
+    sent = claiming([NOW, NOW + 9], "snappy", max_timestamp_ms=claimed)
     quick = admit_unread_kafka(sent, topic(config), NOW, lambda _: True)
     assert quick in (None, admit_kafka(sent, topic(config), NOW))
-    assert quick or claimed != NOW + 9 or config is TIMED or compression == "none"
+    assert quick or claimed != NOW + 9 or config is TIMED
