@@ -3,7 +3,6 @@
 Lengths of more than five bytes are refused from protobuf 7 on, tags of more than five bytes by version 6 as well.
 """
 
-
 import pytest
 
 from penstock.client.consumer.consume_stream import _response_of

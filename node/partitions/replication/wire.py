@@ -92,7 +92,8 @@ def read_request(data: bytes) -> tuple[ReplicateRequestFields, pb.ReplicateReque
 
 def write_response(fields: ReplicateResponseFields) -> bytes:
     """Serialize a response. To add other fields, append another serialized response that has them."""
-    response, parts = pb.ReplicateResponse(), []
+    response = pb.ReplicateResponse()
+    parts: list[bytes] = []
     appends, progress = fields
     for slot, cold, batches in appends:
         if size_of(batches) > LARGE_BATCH_BYTES * len(batches):
