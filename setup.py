@@ -1,4 +1,4 @@
-"""Builds the compiled modules, which make Penstock faster, and notes the commit. All else is in pyproject.toml.
+"""Builds the binding to nghttp2 and the module for signals, and notes the commit. All else is in pyproject.toml.
 
 The modules are optional: without a compiler, or with PENSTOCK_PURE=1, the package has only Python.
 With PENSTOCK_REQUIRE_COMPILED=1, the build fails if one of them cannot be built.
@@ -21,7 +21,7 @@ STABLE_ABI = "cp314"
 """One wheel serves this version of CPython and all later ones."""
 PARTS = "proto/penstock/protocol"
 """Has what the compiled modules have in common."""
-HEADERS = [f"{PARTS}/compiled_abi.h", f"{PARTS}/compiled_parts.h", "proto/penstock/protocol/http2/nghttp2_abi.h"]
+HEADERS = [f"{PARTS}/compiled_abi.h", "proto/penstock/protocol/http2/nghttp2_abi.h"]
 PACKAGE = Path(__file__).resolve().parent / "penstock"
 
 
@@ -88,13 +88,7 @@ pure = (
 compiled = [
     Extension(name, [source], [PARTS], depends=HEADERS, py_limited_api=True, optional=not required)
     for name, source in {
-        "penstock.protocol.compiled_records": "proto/penstock/protocol/compiled_records.c",
-        "penstock.protocol.compiled_record_set": "proto/penstock/protocol/compiled_record_set.c",
-        "penstock.protocol.compiled_headers": "proto/penstock/protocol/compiled_headers.c",
-        "penstock.protocol.compiled_messages": "proto/penstock/protocol/compiled_messages.c",
-        "penstock.storage.compiled_appends": "storage/compiled_appends.c",
         "penstock.protocol.http2.compiled_session": "proto/penstock/protocol/http2/compiled_session.c",
-        "penstock.client.producer.compiled_collected": "client/producer/compiled_collected.c",
         "penstock.client.compiled_signals": "client/compiled_signals.c",
     }.items()
 ]
