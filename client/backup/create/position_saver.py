@@ -112,7 +112,7 @@ class PositionSaver:
         """Write the state of a queue, and return the name of its object."""
         content = state.SerializeToString()
         await self._destination.write(METADATA + name_of(content), content)
-        named = settings["dead_letter_topic"]
+        named = settings.get("dead_letter_topic")
         names = {one.topic: dead_letter_topic_of(queue, named, one.topic) for one in state.partitions}
         letter_topics = {topic: self._topics[name] for topic, name in names.items() if name in self._topics}
         self._attempt.first_jobs += positions.first_jobs(state, letter_topics)
