@@ -217,7 +217,7 @@ ReplicaAssignments = dict[TopicPartition, tuple[int, ...]]
 def with_replication_factor(
     partitions: Iterable[PartitionPlacement], factor: int, load: BrokerLoads
 ) -> ReplicaAssignments:
-    """Give each partition this number of replicas. Preferred leaders stay if they are in sync. Raises InvalidRequestError."""
+    """Give each partition this number of replicas. Preferred leaders in sync stay. Raises InvalidRequestError."""
     if factor < 1:
         raise InvalidRequestError(Reason.INVALID_REPLICATION_FACTOR, f"the replication factor {factor} is below 1")
     plan: ReplicaAssignments = {}

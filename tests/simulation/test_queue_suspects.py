@@ -488,6 +488,9 @@ def test_a_last_delivery_runs_beside_no_task_of_another_queue():
 # ---- no suspect starves
 
 
+PATIENT = HANDLERS | {"process": partial(process, job_timeout_ms=HOUR_MS)}
+
+
 def accused_beside(program, seconds):
     """Return a world whose first job kills, and becomes accused while the worker runs others."""
     world = World({"a": 100_000}, seconds=seconds, fatal={("a", 0): 0.5})
@@ -502,7 +505,7 @@ def accused_beside(program, seconds):
 
 @pytest.mark.parametrize("name", HANDLERS)
 def test_an_accused_job_does_not_stop_a_worker_that_has_a_long_job(name):
-    world, worker = accused_beside(HANDLERS[name], lambda job: 1_500 if job == ("a", 1) else 5)
+    world, worker = accused_beside(PATIENT[name], lambda job: 1_500 if job == ("a", 1) else 5)
     world.run(1_400)
     assert len(world.done) > 0.75 * 2 * 1_400 / 5
     world.run(2_000, lambda: world.given_up)
@@ -511,7 +514,7 @@ def test_an_accused_job_does_not_stop_a_worker_that_has_a_long_job(name):
 
 
 def test_it_gets_its_turn_in_a_worker_that_has_only_long_jobs():
-    world, worker = accused_beside(process, lambda job: 500 + job[1] % 3 * 170)
+    world, worker = accused_beside(PATIENT["process"], lambda job: 500 + job[1] % 3 * 170)
     world.run(20_000, lambda: world.given_up)
     worker.kill()
     assert world.given_up == {("a", 0)}
