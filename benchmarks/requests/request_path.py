@@ -246,7 +246,8 @@ def by_kafka(logs: Logs, senders: int) -> list[Send]:
         "in_flight": InFlightLimit(limits.produce_node_bytes),
     }
     parts: dict[str, Any] = {field.name: used.get(field.name) for field in fields(HandlerDependencies)}
-    services = HandlerDependencies(**parts | {"state": HandlerState()})
+    parts["state"] = HandlerState()
+    services = HandlerDependencies(**parts)
     shared = KafkaListenerState[KafkaConnection](services, lambda *_: None)
     batch = build([NewRecord(None, VALUE, wall_ms())], stamp=ProducerStamp(1, 0, 0))
     payload = to_kafka(batch.SerializeToString(), 0).run()

@@ -128,7 +128,7 @@ class Separation:
         if is_in_the_way:
             return
         core.add(jobs, size, now_ms)
-        has_passed = bool(jobs) if is_suspect else self._is_asking_again
+        has_passed = bool(jobs) and (is_suspect or self._is_asking_again)
         if has_passed and self._postponed is not None and self._postponed.core is core:
             self._postponed = None
         if is_suspect and jobs:
