@@ -513,6 +513,21 @@ def test_an_accused_job_does_not_stop_a_worker_that_has_a_long_job(name):
     assert (world.given_up, ("a", 1) in world.done) == ({("a", 0)}, True)
 
 
+def test_nor_do_two_of_them_in_different_queues():
+    fatal = {(queue, 0): 0.5 for queue in "ab"}
+    world = World(dict.fromkeys("ab", 100_000), seconds=lambda job: 1_500 if job == ("a", 1) else 5, fatal=fatal)
+    for queue, stand in world.stands.items():
+        world.lose(1, 3, queue)
+        stand.partition.entries[0].lost += 2
+    taken, worker = {stand: stand.take(1) for stand in world.stands.values()}, Worker(world, partial(celery, slots=3))
+    world.run(5)
+    for stand, jobs in taken.items():
+        stand.settle(jobs, UNTOUCHED)
+    world.run(1_400)
+    worker.kill()
+    assert len(world.done) > 0.6 * 2 * 1_400 / 5
+
+
 def test_it_gets_its_turn_in_a_worker_that_has_only_long_jobs():
     world, worker = accused_beside(PATIENT["process"], lambda job: 500 + job[1] % 3 * 170)
     world.run(20_000, lambda: world.given_up)

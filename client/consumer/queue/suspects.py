@@ -35,7 +35,6 @@ class Ask(NamedTuple):
 class _Postponement(NamedTuple):
     """A worker has stopped making room for a queue's job."""
 
-    core: WorkerCore
     until_ms: int
     next_wait_ms: int
 
@@ -54,9 +53,9 @@ class Separation:
         """Since when other queues have waited for the one that has the turn, without its reader asking."""
         self._running = self._changed_ms = 0
         """During a turn: how many jobs run, and when that number has last changed."""
-        self._postponed: _Postponement | None = None
-        self._is_asking_again = False
-        """Whether the postponed queue's last Take would learn that such a job is still next."""
+        self._postponed: dict[WorkerCore, _Postponement] = {}
+        self._needs_more: dict[WorkerCore, bool] = {}
+        """What each queue's last Take has said. Jobs in answer to one without it show that no such job is next."""
         self._pressed: Lease | None = None
         """The oldest job of a batch that the program cannot begin. It needs more while it holds this one."""
 
@@ -68,6 +67,8 @@ class Separation:
         """Remove a queue, if it is there."""
         self._cores = [one for one in self._cores if one is not core]
         self.turn = None if self.turn is core else self.turn
+        self._postponed.pop(core, None)
+        self._needs_more.pop(core, None)
 
     def runs_alone(self, lease: Lease) -> bool:
         """Return whether the worker has made room for this job."""
@@ -78,10 +79,9 @@ class Separation:
         if self._is_alone(now_ms):
             return None
         if self.turn is None:
-            needs_more = False
-            if self._postponed is not None and self._postponed.core is core:
-                needs_more = now_ms < self._postponed.until_ms and not self._is_empty()
-                self._is_asking_again = not needs_more
+            postponed = self._postponed.get(core)
+            needs_more = postponed is not None and now_ms < postponed.until_ms and not self._is_empty()
+            self._needs_more[core] = needs_more
             return Ask(is_busy=len(self._cores) > 1 or not self._is_empty(), needs_more=needs_more)
         if self.turn is not core:
             self._ignored_ms = min(self._ignored_ms, now_ms)
@@ -96,8 +96,8 @@ class Separation:
             return None
         if has_room:
             wait_ms = self._wait_ms(now_ms)
-            self._postponed = _Postponement(core, now_ms + WORK_PER_WAIT * wait_ms, 2 * wait_ms)
-        self._is_asking_again = not has_room
+            self._postponed[core] = _Postponement(now_ms + WORK_PER_WAIT * wait_ms, 2 * wait_ms)
+        self._needs_more[core] = has_room
         return Ask(is_busy=True, needs_more=has_room, most_wait_ms=0)
 
     def ask_for_batch(self, core: WorkerCore, now_ms: int, wait_ms: int) -> Ask | None:
@@ -128,13 +128,14 @@ class Separation:
         if is_in_the_way:
             return
         core.add(jobs, size, now_ms)
-        has_passed = bool(jobs) and (is_suspect or self._is_asking_again)
-        if has_passed and self._postponed is not None and self._postponed.core is core:
-            self._postponed = None
+        if jobs and (is_suspect or not self._needs_more.get(core)):
+            self._postponed.pop(core, None)
         if is_suspect and jobs:
             self._alone = core, jobs[0].lease
         if is_suspect and not jobs:
-            self._running = self._count_running() if self.turn is None else self._running
+            if self.turn is None:
+                self._running = self._count_running()
+                self._changed_ms = now_ms if core in self._postponed else self._changed_ms
             self.turn, self._probe_ms, self._ignored_ms = core, now_ms + PROBE_MS, NEVER_MS
         else:
             self.turn = None
@@ -170,7 +171,7 @@ class Separation:
         return is_still and not any(core.unstarted or core.has_unsent for core in self._cores)
 
     def _wait_ms(self, now_ms: int) -> int:
-        postponed = self._postponed
+        postponed = None if self.turn is None else self._postponed.get(self.turn)
         return ALONE_MS if postponed is None or now_ms < postponed.until_ms else postponed.next_wait_ms
 
 
