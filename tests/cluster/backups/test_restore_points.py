@@ -318,11 +318,12 @@ async def create(site, capsys, *options):
     return code, json.loads(capsys.readouterr().out)
 
 
-async def test_a_backup_without_a_restore_point_exits_with_10_and_keeps_the_one_before(site, capsys, monkeypatch):
+async def test_a_backup_without_a_restore_point_exits_with_10_and_keeps_the_one_before(site, capsys, request):
     await site.process("a")
     async with site.transaction("open"):
         code, exact = await create(site, capsys, "--keep", 1)
     assert (code, exact["restore_point"]) == (0, True)
+    request.getfixturevalue("no_pause")
     code, inexact = await create(site, capsys, "--keep", 1)
     assert (code, inexact["restore_point"]) == (10, False)
     assert await BackupRepository(str(site.location)).names() == [exact["backup"], inexact["backup"]]
