@@ -54,7 +54,7 @@ class RestorePointFinder:
 
     async def find(self) -> BackupEnds:
         """Return the best ends that can be had."""
-        reason = ""
+        reason = "commits were not paused"
         for wait_ms in WAITS_MS:
             await self._clock.sleep_ms(wait_ms * self._leaders.session.rng.uniform(0.75, 1.25))
             await self._leaders.refresh()

@@ -104,7 +104,7 @@ async def test_rule_115_groups_and_queues_that_cannot_be_read_stay_as_they_were(
         async def fail(*_):
             raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "no coordinator")
 
-        job.cluster.group_offsets = job.cluster.read_queue_state = fail
+        job.cluster.offsets_to_save = job.cluster.read_queue_state = fail
 
     with tiered_cluster(tmp_path / "nodes", place) as cluster:
         async with Admin(cluster.bootstrap) as admin:

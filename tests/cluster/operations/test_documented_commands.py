@@ -27,6 +27,7 @@ LEFT_OUT = {
     "penstock topic create mails --": "it was typed before all others",
     "penstock dev ": "it starts and stops clusters of its own: tests/client/cli/tools/test_dev.py",
     "penstock topic trim mails ": "it needs a full disk, and the offset that `topic describe` names then",
+    "penstock topic trim mailing.": "it asks first: tests/cluster/queues/test_dead_letters.py",
     "penstock queue job ": "it needs these jobs and this worker: tests/cluster/queues/test_queue_commands.py",
     "penstock backup restore": "it needs an empty cluster: tests/cluster/backups/test_backup.py",
     "penstock backup create s3://backups/main --every": "it goes on until it is interrupted",
@@ -66,6 +67,7 @@ PREPARED = (
     "user create billing",
     "topic create mails --partitions 3",
     "produce mails orders.csv --input csv --key customer",
+    "topic create mailing.__dead__.mails",
     "topic create celery.tasks.celery",
     "topic create celery.dead.celery",
     "queue create celery.celery --topic celery.tasks.celery --dead-letter-topic celery.dead.celery",
@@ -80,7 +82,7 @@ def documented() -> list[str]:
             if language == "shell" and page in {ROOT / "docs" / name for name in SHELL_PAGES}:
                 continue
             lines = re.findall(r"^(?:\$ )?(penstock .*?)(?: +#.*)?$", block, re.MULTILINE)
-            found |= dict.fromkeys(line.partition(" && ")[0].partition(" | ")[0] for line in lines)
+            found |= dict.fromkeys(line.partition(" &&")[0].partition(" | ")[0] for line in lines)
     return [line for line in found if not line.startswith(tuple(LEFT_OUT))]
 
 
