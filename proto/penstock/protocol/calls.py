@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 
 import grpc
 from google.rpc.status_pb2 import Status
-from grpc_status import rpc_status
 
 from penstock.protocol.errors import PenstockError, from_status
+from penstock.protocol.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.reasons import Reason
 
 Response = TypeVar("Response")
@@ -40,9 +40,9 @@ def _is_cancelling() -> bool:
 def status_of(call: Any) -> Status | None:
     """Return what the server has said of a failed call, if anything.
 
-    A proxy may reset the stream after it, which changes the call's code. `rpc_status.from_call` would raise then.
+    A proxy may reset the stream after it, which changes the call's code. grpcio-status would raise then.
     """
-    said = (value for key, value in call.trailing_metadata() or () if key == rpc_status.GRPC_DETAILS_METADATA_KEY)
+    said = (value for key, value in call.trailing_metadata() or () if key == DETAILS_KEY)
     return next(map(Status.FromString, said), None)
 
 
