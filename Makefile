@@ -103,7 +103,7 @@ test-subject: $(VENV)/.installed-test $(TOXIPROXY) ## all tests of one subject, 
 test-properties: $(VENV)/.installed-test ## all property tests, with examples that no run has had
 	@$(PYTEST) --properties --hypothesis-profile explore $(PYTEST_ARGS)
 
-suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools celery kombu share-consumers churn programs frameworks debezium flink spark quix-streams mirror-maker kafka-move second-site nearest tiers proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
+suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools celery kombu airflow conda share-consumers churn programs frameworks debezium flink spark quix-streams mirror-maker kafka-move second-site nearest tiers proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
 	@$(BIN)/python -m tests.suites $(SUITES)
 
 # $(call option,flag,value): --flag value, if there is a value.

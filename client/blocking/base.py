@@ -71,15 +71,23 @@ class BlockingClient:
             if self._thread is not None or (opening := self._opening) is None:
                 return
             self._check_settings()
-            thread = EventLoopThread.acquire()
-            context = self._opened_in.copy()  # one that is in use at a fork can never be entered in the child
-            thread.call_soon(partial(_run_at_once, opening), context)  # before the client's other calls
-            with log_relay.diverted():  # a handler may use this client
-                self._started_on(thread)
-            self._thread = thread
+            thread, due = EventLoopThread.acquire(), [opening]
+            try:
+                self._begin_on(thread, due)
+            except BaseException:  # a signal handler has raised. The next call must not open the client a second time
+                self._begin_on(thread, due)
+                raise
+
+    def _begin_on(self, thread: EventLoopThread, due: list[Callable[[], Coroutine[Any, Any, None]]]) -> None:
+        """Start the client. A repetition does only what is missing."""
+        context = self._opened_in.copy()  # one that is in use at a fork can never be entered in the child
+        thread.call_soon(partial(_run_at_once, due), context)  # before the client's other calls
+        with log_relay.diverted():  # a handler may use this client
+            self._started_on(thread)
+        self._thread = thread
 
     def _started_on(self, thread: EventLoopThread) -> None:
-        """Called in the application's thread when the client has started."""
+        """Called in the application's thread when the client has started, and again if that call is interrupted."""
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
@@ -162,10 +170,11 @@ def _after_fork_in_child() -> None:
 in_child(_after_fork_in_child)
 
 
-def _run_at_once(opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a coroutine that waits for nothing, on the loop."""
-    with suppress(StopIteration):
-        opening().send(None)
+def _run_at_once(due: list[Callable[[], Coroutine[Any, Any, None]]]) -> None:
+    """Take out and run coroutines that wait for nothing, on the loop."""
+    while due:
+        with suppress(StopIteration):
+            due.pop()().send(None)
 
 
 async def soon(act: Callable[[], T]) -> T:

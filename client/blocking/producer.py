@@ -279,7 +279,8 @@ class Producer(BlockingRecordSender[V, K]):
     def _started_on(self, thread: EventLoopThread) -> None:
         lifecycle = self._inner._lifecycle
         lifecycle.hold(
-            exits.ProducerExitHooks(
+            lifecycle.exit_hooks
+            or exits.ProducerExitHooks(
                 thread.loop,
                 lifecycle.flush_at_exit,
                 self._close_at_exit,

@@ -30,7 +30,7 @@ from tests.suites import (
     share_consumers,
     tiers,
 )
-from tests.suites.applications import debezium, flink, mirror_maker, quix, spark
+from tests.suites.applications import airflow, debezium, flink, mirror_maker, quix, spark
 from tests.suites.celery_transport import celery_suite, kombu_suite
 from tests.suites.chart import suite as chart
 from tests.suites.churn import suite as churn
@@ -53,6 +53,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "sarama": sarama.run,
     "celery": celery_suite.run,
     "kombu": kombu_suite.run,
+    "airflow": airflow.run,
     "share-consumers": share_consumers.run,
     "churn": churn.run,
     "programs": programs.run,

@@ -157,12 +157,15 @@ def source(package: str) -> Path:
     return done.parent
 
 
-def environment(folder: Path, *packages: str, constraints: Path = LOCK) -> Path:
-    """Make a virtual environment in a folder, unless it is there, and return its Python. Raises UnavailableError."""
+def environment(folder: Path, *packages: str, constraints: Path = LOCK, base: str = sys.executable) -> Path:
+    """Make a virtual environment of the Python `base` in a folder, unless it is there, and return its Python.
+
+    Raises UnavailableError.
+    """
     made = folder / "environment"
     done, python = made / "complete", made / "bin" / "python"
     if not done.exists():
-        fetched([sys.executable, "-m", "venv", "--clear", str(made)])
+        fetched([base, "-m", "venv", "--clear", str(made)])
         fetched([str(python), "-m", "pip", "install", "--quiet", f"--constraint={constraints}", *packages])
         done.touch()
     return python

@@ -4,15 +4,18 @@ Owns build/suites/SUITE, with the settings and logs of the last run. Each progra
 """
 
 import hashlib
+import os
 import shutil
 import signal
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
+
+import psutil
 
 from benchmarks.peers.kafka import config, jars
 from benchmarks.peers.kafka.brokers import tethered
@@ -69,6 +72,16 @@ class Program:
             self.process.kill()
             self.process.wait()
 
+    def kill_descendants(self) -> None:
+        """Kill the program and all that it has started, also in other sessions."""
+        with suppress(psutil.NoSuchProcess):
+            for process in psutil.Process(self.process.pid).children(recursive=True):
+                with suppress(psutil.NoSuchProcess):
+                    process.kill()
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
     def last_words(self) -> list[str]:
         """Return the end of the log, without the frames of Java's stack traces."""
         lines = [line for line in self.log.read_text(errors="replace").splitlines() if not line.startswith("\t")]
@@ -97,9 +110,12 @@ class Harness(ExitStack):
         logging = HERE / "log4j2.properties"
         return self.start(name, config.java_command(jars.java(), libraries, logging, main, [*map(str, arguments)], jvm))
 
-    def watch(self, program: Program) -> Program:
-        """Take over a program that has started."""
+    def watch(self, program: Program, *, group: bool = False) -> Program:
+        """Take over a program that has started. With `group`, all its descendants are killed with it."""
         self._programs.append(program)
+        if group:
+            self.callback(program.kill_descendants)
+            return program
         self.callback(program.stop)
         return program
 
