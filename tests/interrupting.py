@@ -17,15 +17,21 @@ class Timeout(BaseException):
     """Like Airflow's."""
 
 
+def may_handle(event: str, argument: object) -> bool:
+    """Return whether Python could run a handler at this event of a profile: as a function begins, or C code returns."""
+    is_protected = sys.version_info >= (3, 15) and getattr(argument, "__name__", "") == "__enter__"
+    return event == "call" or (event == "c_return" and not is_protected)
+
+
 def interrupt(work: Callable[[], object], place: int, counts: Callable[[FrameType], bool]) -> bool:
-    """Raise Timeout where Python could run a handler: as a function begins, or C code returns. False: no such place.
+    """Raise Timeout where Python could run a handler. False: no such place.
 
     Only the first visit of each place is counted, and only in frames that `counts` accepts.
     """
     seen: set[object] = set()
 
-    def watch(frame: FrameType, event: str, _argument: object) -> None:
-        if event in ("call", "c_return") and counts(frame):
+    def watch(frame: FrameType, event: str, argument: object) -> None:
+        if may_handle(event, argument) and counts(frame):
             caller = frame.f_back or frame
             seen.add((frame.f_code, frame.f_lasti, caller.f_code, caller.f_lasti))
             if len(seen) > place:

@@ -7,7 +7,6 @@ Invariant: a deferred start and a close exclude each other, by the lock `_starti
 """
 
 import os
-import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context, copy_context
@@ -16,7 +15,12 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from penstock.client import log_relay
-from penstock.client.blocking.loop_thread import EventLoopThread, guard_before_locks, refuse_reentry
+from penstock.client.blocking.loop_thread import (
+    EventLoopThread,
+    SignalSafeCondition,
+    guard_before_locks,
+    refuse_reentry,
+)
 from penstock.client.checks import not_open
 from penstock.client.errors import ClientClosedError
 from penstock.client.network.forks import in_child, keep, made_elsewhere, notice
@@ -36,7 +40,7 @@ class BlockingClient:
         """The coroutine function that opens the client at its first call, or None if the client is not open."""
         self._opened_in = Context()
         """The context of `open`. The client starts in it, and not in that of the job that makes the first call."""
-        self._starting = threading.RLock()
+        self._starting = SignalSafeCondition()
         self._parent_pid: int | None = None
         """The id of the parent process, if this client cannot start again after the fork."""
 
@@ -115,7 +119,7 @@ class BlockingClient:
         if self._thread is not None and self._opening is None:
             self._parent_pid = pid
         self._thread = None
-        self._starting = threading.RLock()  # a thread of the parent may have held the lock
+        self._starting = SignalSafeCondition()  # a thread of the parent may have held the lock
 
     def _share(self, other: "BlockingClient") -> None:
         """Run on another client's thread until `_release`, even if that client is closed meanwhile."""

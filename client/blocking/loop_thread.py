@@ -8,6 +8,7 @@ the last client meanwhile. Under gevent and eventlet the thread is a greenlet (s
 import _thread
 import asyncio
 import logging
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -41,14 +42,26 @@ T = TypeVar("T")
 
 
 class SignalSafeCondition(threading.Condition):
-    """A condition whose `with` runs no Python code.
+    """A condition, or just a lock, that its `with` always releases.
 
-    A signal handler that raises in the `with` of threading.Condition leaves the lock held for ever.
+    A signal handler that raises in the `with` of threading.Condition leaves the lock held for ever. On Python 3.14 that
+    holds for any lock: handlers run after an `__enter__` in C, before the block is protected.
     """
 
     if not TYPE_CHECKING:
         __enter__ = property(attrgetter("_lock.__enter__"))
         __exit__ = property(attrgetter("_lock.__exit__"))
+
+        if sys.version_info < (3, 15):
+
+            def __enter__(self) -> None:
+                taken = []
+                try:
+                    taken.extend(map(call, (self._lock.acquire,)))  # no handler runs between taking it and noting that
+                except BaseException:
+                    if taken:
+                        self._lock.release()
+                    raise
 
 
 class _SharedCondition(SignalSafeCondition):
@@ -154,7 +167,7 @@ def _new_loop() -> _ForkAwareEventLoop:
 class EventLoopThread:
     """The background thread that all blocking clients share. Get it with `acquire`, and give it back with `release`."""
 
-    _lock: ClassVar = threading.RLock()
+    _lock: ClassVar = SignalSafeCondition()
     _shared: ClassVar["EventLoopThread | None"] = None
 
     def __init__(self) -> None:
@@ -199,7 +212,7 @@ class EventLoopThread:
         if cls._shared is not None:
             cls._shared.loop.is_orphaned, cls._shared._ident = True, None  # noqa: SLF001 - of this class
             forks.keep(cls._shared)
-        cls._lock, cls._shared = threading.RLock(), None
+        cls._lock, cls._shared = SignalSafeCondition(), None
 
     def release(self) -> None:
         """Give up one use of the thread. The thread ends when its last client does this."""

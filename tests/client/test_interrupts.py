@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.client.conftest import ServedCluster
+from tests.interpreter import PYTHON
 
 pytestmark = pytest.mark.long
 
@@ -94,7 +95,7 @@ interrupting.at_each_place(play)
 
 
 def output_of(program: str, *arguments: str) -> list[str]:
-    command = [sys.executable, "-c", program, *arguments]
+    command = [PYTHON, "-c", program, *arguments]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=280)
     assert done.returncode == 0, done.stderr
     return done.stdout.split()
@@ -141,7 +142,7 @@ except ModuleNotFoundError as error:
     assert output_of(program) == ["grpc", "1"]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 15), reason="there are no lazy imports")
+@pytest.mark.skipif(sys.version_info < (3, 15) or sys.executable != PYTHON, reason="there are no lazy imports")
 def test_a_lazy_import_of_python_finds_the_clients() -> None:
     program = "lazy from penstock.client import Producer\nprint(Producer.__name__)"
     assert output_of(program) == ["Producer"]

@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import itertools
+import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -12,15 +13,17 @@ from types import FrameType
 import pytest
 
 from penstock.client import ClientClosedError, blocking
+from penstock.client.blocking.loop_thread import SignalSafeCondition
 from tests.client.conftest import ServedCluster
+from tests.interrupting import may_handle
 
 
 def interrupt(work: Callable[[], object], step: int, handler: Callable[[], object]) -> bool:
     """Call `handler` where Python could run one: as a function begins, or C code returns. False: no such step."""
     steps = itertools.count()
 
-    def watch(_frame: FrameType, event: str, _argument: object) -> None:
-        if event in ("call", "c_return") and next(steps) == step:
+    def watch(_frame: FrameType, event: str, argument: object) -> None:
+        if may_handle(event, argument) and next(steps) == step:
             handler()
 
     with contextlib.suppress(SystemExit, ClientClosedError):
@@ -71,6 +74,26 @@ def test_nothing_hangs_and_each_record_that_was_taken_arrives_once(served: Serve
     assert taken
     assert set(taken) <= set(stored)
     assert len(stored) == len(set(stored))
+
+
+def with_a_timer(_bootstrap: str) -> None:
+    """Print how often a real signal has left the clients' kind of lock held."""
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit())
+    held = 0
+    for _ in range(200):
+        lock = SignalSafeCondition()
+        with contextlib.suppress(SystemExit):
+            signal.setitimer(signal.ITIMER_REAL, 0.0001)
+            while True:
+                with lock:
+                    pass
+        held += lock._is_owned()
+    print(held)
+
+
+@pytest.mark.long
+def test_a_handler_that_raises_leaves_no_lock_held(served: ServedCluster) -> None:
+    assert run(served, with_a_timer) == [b"0"]
 
 
 def in_a_wait(bootstrap: str, action: str) -> None:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from tests.suites import (
     aiokafka_suite,
+    conda,
     confluent_kafka_suite,
     franz_go,
     grpc_judges,
@@ -54,6 +55,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "celery": celery_suite.run,
     "kombu": kombu_suite.run,
     "airflow": airflow.run,
+    "conda": conda.run,
     "share-consumers": share_consumers.run,
     "churn": churn.run,
     "programs": programs.run,

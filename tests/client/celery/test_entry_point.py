@@ -11,6 +11,7 @@ pytestmark = pytest.mark.long
 
 OTHER_BROKER = """
 import importlib.metadata, sys
+importlib.metadata.entry_points()  # which imports modules of its own
 if sys.argv[1] == "without":
     importlib.metadata.entry_points = lambda **_: []
 from celery import Celery

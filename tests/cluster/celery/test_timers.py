@@ -1,13 +1,13 @@
 """Senders with a timer around each send, whose signal handler raises. Airflow's scheduler is one."""
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.celery.sites import PROJECT, new_prefix, records, url_of
+from tests.interpreter import PYTHON
 
 pytestmark = pytest.mark.long
 
@@ -94,7 +94,7 @@ def run(node: DevCluster, folder: Path, program: str, *arguments: str) -> tuple[
     """Return the words that a program prints, and the ids of the tasks that it has sent."""
     prefix = new_prefix()
     (file := folder / "sender.py").write_text(f"import sys; sys.path.append({str(PROJECT)!r})\n{program}")
-    command = [sys.executable, file, url_of(node, prefix), *arguments]
+    command = [PYTHON, file, url_of(node, prefix), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.split(), [record.key.decode() for record in records(node, f"{prefix}.tasks.celery")]
@@ -106,7 +106,9 @@ def test_a_new_child_has_loaded_the_transport_before_it_sends(node: DevCluster, 
 
 
 @pytest.mark.parametrize("how", ["by name", "task"])
-def test_a_send_works_after_one_that_was_interrupted_while_grpcio_started(node: DevCluster, tmp_path: Path, how) -> None:
+def test_a_send_works_after_one_that_was_interrupted_while_grpcio_started(
+    node: DevCluster, tmp_path: Path, how
+) -> None:
     assert run(node, tmp_path, INTERRUPTED_IMPORT, how) == (["interrupted"], ["second"])
 
 

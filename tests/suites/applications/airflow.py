@@ -82,7 +82,9 @@ class Airflow:
         self._harness.check(f"{name}.succeeds", [] if state() == "success" else ["the DAG has failed"])
         ledger = self._harness.folder / "ledger"
         lines = [line.split() for line in ledger.read_text().splitlines()] if ledger.exists() else []
-        self._harness.check(f"{name}.each-try-once", judge.exactly_once(TRIES, [what for run, what in lines if run == name]))
+        self._harness.check(
+            f"{name}.each-try-once", judge.exactly_once(TRIES, [what for run, what in lines if run == name])
+        )
 
 
 def _scenario(harness: Harness, python: Path, programs: Path) -> None:

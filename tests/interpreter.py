@@ -1,0 +1,7 @@
+"""The Python that runs the programs of the tests of forks, timers and installations. The suite `conda` names its own."""
+
+import os
+import sys
+
+VARIABLE = "PENSTOCK_TEST_PYTHON"
+PYTHON = os.environ.get(VARIABLE, sys.executable)
