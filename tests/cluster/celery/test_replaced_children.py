@@ -22,3 +22,4 @@ def test_children_that_replace_others_send_each_retry_and_each_step_of_a_chain(m
     site.await_all("end", "second step", "retried")
     assert site.count("start") == Counter({"in the first child": 1, "first step": 1, "second step": 1, "retried": 3})
     assert len({line["pid"] for line in site.lines("start")}) == 6
+    assert site.stop("a") == 0

@@ -90,17 +90,6 @@ def test_children_that_replace_others_call_grpc_services(make_site: MakeSite, no
 
 
 @nightly
-def test_children_that_replace_others_publish(make_site: MakeSite) -> None:
-    site = make_site(**LATE)
-    site.start("a", options="--pool prefork --max-tasks-per-child 1")
-    site.send("flaky", "first")
-    site.send("flaky", "second")
-    site.await_all("end", "first", "second")
-    assert len({line["pid"] for line in site.lines("start")}) == 6
-    assert site.stop("a") == 0
-
-
-@nightly
 def test_an_idle_worker_gets_what_a_busy_one_has_no_room_for(make_site: MakeSite) -> None:
     site = make_site(**LATE, worker_prefetch_multiplier=1)
     for number in range(4):
