@@ -52,6 +52,7 @@ class Airflow:
             "AIRFLOW__CORE__EXECUTOR": "CeleryExecutor",
             "AIRFLOW__CORE__LOAD_EXAMPLES": "False",
             "AIRFLOW__DATABASE__SQL_ALCHEMY_CONN": f"postgresql+psycopg://{address}/postgres",
+            "AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT": "120",  # on a busy machine, its own server is slow at first
             "AIRFLOW__API__HOST": "127.0.0.1",
             "AIRFLOW__API__PORT": str(port),
             "AIRFLOW__API__BASE_URL": f"http://127.0.0.1:{port}",
@@ -88,7 +89,7 @@ class Airflow:
 
 
 def _scenario(harness: Harness, python: Path, programs: Path) -> None:
-    cluster = harness.enter_context(running.cluster(nodes=3))
+    cluster = harness.enter_context(running.cluster(nodes=3, name="airflow-cluster"))
     url = ";".join(f"penstock://{node.client}/airflow" for node in cluster.plan.nodes)
     airflow = Airflow(harness, python, postgres.Postgres(harness, programs), url)
     airflow.command("migrates", "db", "migrate")
