@@ -18,10 +18,9 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from importlib import import_module
 from importlib.machinery import PathFinder
-from types import ModuleType
 from typing import Any
 
 _loading = threading.RLock()
@@ -48,17 +47,19 @@ if hasattr(os, "register_at_fork"):  # eventlet replaces the lock when it patche
     os.register_at_fork(after_in_child=_importers.clear)
 
 
-def import_whole(name: str, lock: AbstractContextManager[object] | None = None) -> ModuleType:
-    """Import a module, under a lock if one is given. If a signal handler raises meanwhile, the import goes on.
+def import_whole(name: str) -> None:
+    """Import a module. If a signal handler raises meanwhile, the import goes on.
 
     The module must import none that the caller is importing: Python cannot see that deadlock.
     """
+    _run_import(name, partial(import_module, name))
 
-    def load() -> ModuleType:
-        with lock or nullcontext():
-            return import_module(name)
 
-    return _in_thread(load) if name not in sys.modules and _needs_thread() else load()
+def _run_import(name: str, load: Callable[[], object]) -> None:
+    if name not in sys.modules and _needs_thread():
+        _in_thread(load)
+    else:
+        load()
 
 
 def _needs_thread() -> bool:
@@ -72,14 +73,14 @@ def _needs_thread() -> bool:
     return not (_imp.lock_held() or _loading._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 - as in Condition
 
 
-def _in_thread(load: Callable[[], ModuleType]) -> ModuleType:
-    outcome: list[ModuleType | BaseException] = []
+def _in_thread(load: Callable[[], object]) -> None:
+    errors: list[BaseException] = []
 
     def run() -> None:
         try:
-            outcome.append(load())
+            load()
         except BaseException as error:  # noqa: BLE001 - the caller raises it
-            outcome.append(error)
+            errors.append(error)
         finally:
             _importers.discard(thread)
 
@@ -90,19 +91,24 @@ def _in_thread(load: Callable[[], ModuleType]) -> ModuleType:
     except RuntimeError as error:
         if not str(error).startswith("can't"):  # "start new thread". Any other is a signal handler's
             raise
-        return load()
-    thread.join()
-    if isinstance(loaded := outcome.pop(), BaseException):
-        raise loaded
-    return loaded
+        run()
+    else:
+        thread.join()
+    if errors:
+        raise errors.pop()
 
 
 def on_demand(package: dict[str, Any], modules: Mapping[str, str]) -> tuple[Callable[..., Any], Callable[..., Any]]:
     """Return `__getattr__` and `__dir__` for the package with these globals. `modules` has the module of each name."""
 
+    def load(module: str, name: str) -> None:
+        with _loading:
+            package[name] = getattr(import_module(module), name)
+
     def find(name: str) -> Any:
         if name in modules:
-            package[name] = getattr(import_whole(f"{package['__name__']}.{modules[name]}", _loading), name)
+            module = f"{package['__name__']}.{modules[name]}"
+            _run_import(module, partial(load, module, name))
             return package[name]
         if name.isidentifier() and name[0] != "_" and PathFinder.find_spec(name, package["__path__"]):
             return import_module(f"{package['__name__']}.{name}")  # as in `penstock.client.errors.TlsError`

@@ -1,4 +1,4 @@
-"""The Python that runs the programs of the tests of forks, timers and installations. The suite `conda` names its own."""
+"""The Python that runs the programs of the tests of forks, timers and installations. The suite `conda` sets it."""
 
 import os
 import sys

@@ -57,7 +57,7 @@ def under_penstock(frame: FrameType) -> bool:
 
 
 def at_each_place(play: Callable[[int], bool], every: int = 1) -> None:
-    """Call `play` with 0, `every` and so on, each time in a new child, until it returns False. Print each that passes."""
+    """Call `play` with 0, `every` and so on, each in a new child, until it returns False. Print each that passes."""
     warnings.simplefilter("ignore")  # of coroutines that have never begun
     for place in range(0, sys.maxsize, every):
         if (pid := os.fork()) == 0:
@@ -74,6 +74,6 @@ def _in_child(play: Callable[[int], bool], place: int) -> int:
     faulthandler.dump_traceback_later(HANGS_S, exit=True)
     try:
         return 0 if play(place) else NOT_REACHED
-    except BaseException:
+    except BaseException:  # noqa: BLE001 - a child must not return to the loop
         traceback.print_exc()
         return 1

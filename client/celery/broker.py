@@ -160,7 +160,7 @@ class Broker:
 
 
 first_pid = cache(os.getpid)
-"""The process that has made the first transport. A worker does that before it forks children, and connects afterwards."""
+"""The process that has made the first transport. A worker does that before it forks, and connects afterwards."""
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
 # Celery's signals hold this module until the interpreter's last collection, when gRPC can no longer free a channel.

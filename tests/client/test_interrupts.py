@@ -96,7 +96,9 @@ interrupting.at_each_place(play)
 
 def output_of(program: str, *arguments: str) -> list[str]:
     command = [PYTHON, "-c", program, *arguments]
-    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=280)
+    done = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=280, check=False
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout.split()
 
