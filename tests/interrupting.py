@@ -17,10 +17,14 @@ class Timeout(BaseException):
     """Like Airflow's."""
 
 
-def may_handle(event: str, argument: object) -> bool:
-    """Return whether Python could run a handler at this event of a profile: as a function begins, or C code returns."""
-    is_protected = sys.version_info >= (3, 15) and getattr(argument, "__name__", "") == "__enter__"
-    return event == "call" or (event == "c_return" and not is_protected)
+def may_handle(frame: FrameType, event: str, argument: object) -> bool:
+    """Return whether Python could run a handler at this event of a profile: as a function begins, or C code returns.
+
+    Only 3.14 does so after an `__enter__`. That breaks the locks of its own library, so only ours count.
+    """
+    if event == "c_return" and getattr(argument, "__name__", "") == "__enter__":
+        return sys.version_info < (3, 15) and in_penstock(frame)
+    return event in ("call", "c_return")
 
 
 def interrupt(work: Callable[[], object], place: int, counts: Callable[[FrameType], bool]) -> bool:
@@ -31,7 +35,7 @@ def interrupt(work: Callable[[], object], place: int, counts: Callable[[FrameTyp
     seen: set[object] = set()
 
     def watch(frame: FrameType, event: str, argument: object) -> None:
-        if may_handle(event, argument) and counts(frame):
+        if may_handle(frame, event, argument) and counts(frame):
             caller = frame.f_back or frame
             seen.add((frame.f_code, frame.f_lasti, caller.f_code, caller.f_lasti))
             if len(seen) > place:

@@ -22,8 +22,8 @@ def interrupt(work: Callable[[], object], step: int, handler: Callable[[], objec
     """Call `handler` where Python could run one: as a function begins, or C code returns. False: no such step."""
     steps = itertools.count()
 
-    def watch(_frame: FrameType, event: str, argument: object) -> None:
-        if may_handle(event, argument) and next(steps) == step:
+    def watch(frame: FrameType, event: str, argument: object) -> None:
+        if may_handle(frame, event, argument) and next(steps) == step:
             handler()
 
     with contextlib.suppress(SystemExit, ClientClosedError):
