@@ -42,7 +42,8 @@ from penstock.client.blocking import Producer
 
 def code():
     rows = [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_text().splitlines()]
-    return {(row[0], row[5]) for row in rows if "x" in row[1] and row[5:] and "grpc" in row[5]}
+    files = {(row[0], row[5]) for row in rows if "x" in row[1] and row[5:]}
+    return {(place, name) for place, name in files if "grpc" in Path(name).name or name.endswith("(deleted)")}
 
 before = code()
 with Producer(sys.argv[1]) as producer:
