@@ -35,7 +35,7 @@ for _ in range(5):
         print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
 """
 LIBRARIES = """
-import sys
+import os, sys
 from pathlib import Path
 import grpc
 from penstock.client.blocking import Producer
@@ -47,7 +47,11 @@ def code():
 
 before = code()
 with Producer(sys.argv[1]) as producer:
-    print(producer.send_and_wait("orders", b"two apples").offset, bool(before), code() - before or None)
+    producer.send_and_wait("orders", b"parent")
+    if os.fork() == 0:
+        print(producer.send_and_wait("orders", b"child").offset, bool(before), code() - before or None, flush=True)
+        os._exit(0)
+    os.wait()
 """
 
 
@@ -60,4 +64,4 @@ def test_children_live_and_send_beside_an_idle_channel_without_any_temporary_fil
 def test_a_client_loads_grpcio_no_second_time(served: ServedCluster) -> None:
     """A build that links the system's abseil would register its flags again, and abseil would end the process."""
     served.cluster.create("orders")
-    assert output_of(LIBRARIES, served.cluster.bootstrap()) == ["0", "True", "None"]
+    assert output_of(LIBRARIES, served.cluster.bootstrap()) == ["1", "True", "None"]

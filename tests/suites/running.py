@@ -158,10 +158,7 @@ def source(package: str) -> Path:
 
 
 def environment(folder: Path, *packages: str, constraints: Path = LOCK, base: str = sys.executable) -> Path:
-    """Make a virtual environment of the Python `base` in a folder, unless it is there, and return its Python.
-
-    Raises UnavailableError.
-    """
+    """Make a virtual environment in a folder, unless it is there, and return its Python. Raises UnavailableError."""
     made = folder / "environment"
     done, python = made / "complete", made / "bin" / "python"
     if not done.exists():

@@ -8,17 +8,16 @@ table. Accepts only `bytes`, as protobuf does. Does not read records.
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
-from operator import index
+from operator import add, index, itemgetter
 from typing import Any
 
-from penstock.protocol.compiled import write_records
 from penstock.protocol.varints import varint
 from penstock.v1 import record_pb2 as pb
 
 TABLE_SIZE = 4096
 """Smaller numbers are looked up in a table, larger ones are computed."""
 MIN_UNIFORM_RECORDS = 8
-"""A run of at least this many records with one size and timestamp is encoded all at once."""
+"""Records of one size are encoded run by run if this many have the same timestamp, on average."""
 OPENING_TABLES = 24
 """Number of cached tables with the first bytes of records. Each is for one record size and has up to TABLE_SIZE
 entries."""
@@ -34,15 +33,17 @@ Stamps = Sequence[tuple[int, int]]
 _VARINTS = [varint(number) for number in range(TABLE_SIZE)]
 _RECORDS = [_RECORD + encoded for encoded in _VARINTS]
 _OFFSETS = [b"", *(_OFFSET + encoded for encoded in _VARINTS[1:])]
+_TIMESTAMPS = [b"", *(_TIMESTAMP + encoded for encoded in _VARINTS[1:])]
 _KEYS = [_KEY + encoded for encoded in _VARINTS]
 _VALUES = [_VALUE + encoded for encoded in _VARINTS]
+_FIELD_SIZES = [len(head) + size for size, head in enumerate(_VALUES)]
 
 
-def unrolled(stamps: Stamps, count: int) -> list[int]:
-    """Return the timestamp of each of `count` records, in order."""
-    out: list[int] = []
-    for (start, stamp_ms), (end, _) in pairwise((*stamps, (count, 0))):
-        out += [stamp_ms] * (end - start)
+def unrolled[T](stamps: Sequence[tuple[int, T]], count: int) -> list[T]:
+    """Return the timestamp of each of `count` records, in order. `stamps` are runs, as in `Stamps`."""
+    out: list[T] = []
+    for (start, stamp), (end, _) in pairwise((*stamps, (count, stamps[0][1]))):
+        out += [stamp] * (end - start)
     return out
 
 
@@ -80,54 +81,32 @@ def encode_headers(headers: Iterable[tuple[str, bytes | None]]) -> bytes:
 
 
 def encode_record_set(
-    values: Sequence[bytes | None],
-    keys: Sequence[bytes | None] | None,
-    headers: Mapping[int, bytes],
-    stamps: Stamps,
-    following: tuple[int, int] | None = None,
+    values: Sequence[bytes | None], keys: Sequence[bytes | None] | None, headers: Mapping[int, bytes], stamps: Stamps
 ) -> bytes:
     """Serialize records in order. Offsets count from 0, and timestamps are relative to the first one.
 
     The functions above must have checked all arguments. `keys` is None if no record has a key. `headers` is keyed by
-    the record's index, as returned by `encode_headers`. If the records follow others in their set, `following` has the
-    offset of the first one, and the timestamp of the first record of the set.
+    the record's index, as returned by `encode_headers`.
     """
-    first, base_ms = (0, stamps[0][1]) if following is None else following
-    written = write_records(values, keys, headers, stamps, first, base_ms)
-    return _encode_in_python(values, keys, headers, stamps, (first, base_ms)) if written is None else written
+    count, base_ms = len(values), stamps[0][1]
+    times = [(start, _timestamp_field(stamp_ms - base_ms)) for start, stamp_ms in stamps]
+    may_be_alike = keys is None and not headers and count >= len(times) * MIN_UNIFORM_RECORDS
+    if may_be_alike and (size := _common_size(values)) is not None:
+        parts: list[bytes] = []
+        for (start, time), (end, _) in pairwise((*times, (count, b""))):
+            parts += _encode_alike(start, values[start:end], time + _VALUE + varint(size), size)
+        return b"".join(parts)
+    own_headers = [headers.get(number, b"") for number in range(count)] if headers else None
+    return b"".join(_encode_each(values, keys, own_headers, unrolled(times, count) if len(times) > 1 else None))
 
 
-def _encode_in_python(
-    values: Sequence[bytes | None],
-    keys: Sequence[bytes | None] | None,
-    headers: Mapping[int, bytes],
-    stamps: Stamps,
-    following: tuple[int, int],
-) -> bytes:
-    first, base_ms = following
-    parts: list[bytes] = []
-    for (start, stamp_ms), (end, _) in pairwise((*stamps, (len(values), 0))):
-        run = values[start:end]
-        time = _timestamp_field(stamp_ms - base_ms)
-        size = _common_size(run) if keys is None and not headers else None
-        if size is not None:
-            parts += _encode_alike(first + start, run, time + _looked_up(_VALUES, _VALUE, [size])[0], size)
-            continue
-        own_headers = [headers.get(number, b"") for number in range(start, end)] if headers else None
-        parts += _encode_each(first + start, run, None if keys is None else keys[start:end], own_headers, time)
-    return b"".join(parts)
-
-
-def _common_size(run: Sequence[bytes | None]) -> int | None:
-    """Return the size of the run's values if they all have the same size and there are many. None otherwise."""
-    first = run[0]
-    if len(run) < MIN_UNIFORM_RECORDS or first is None:
-        return None
+def _common_size(values: Sequence[bytes | None]) -> int | None:
+    """Return the size of the values if they all have the same. None otherwise."""
     try:
-        alike = len(set(map(len, run))) == 1  # type: ignore[arg-type]  # None has no length: see below
+        sizes = set(map(len, values))  # type: ignore[arg-type]  # None has no length: see below
     except TypeError:
         return None
-    return len(first) if alike else None
+    return sizes.pop() if len(sizes) == 1 else None
 
 
 def _encode_alike(start: int, run: Sequence[bytes | None], middle: bytes, size: int) -> Sequence[bytes]:
@@ -157,33 +136,29 @@ def _opening(offset: bytes, following: int) -> bytes:
 
 
 def _encode_each(
-    start: int,
     values: Sequence[bytes | None],
     keys: Sequence[bytes | None] | None,
     headers: Sequence[bytes] | None,
-    time: bytes,
+    times: Sequence[bytes] | None,
 ) -> Sequence[bytes]:
-    """Encode any records, column by column."""
+    """Encode any records, column by column. `headers` and `times` are encoded already."""
     count = len(values)
-    offsets = _offset_fields(start, start + count)
-    value_heads, contents, content_sizes = _columns_of(values, _VALUES, _VALUE)
-    fixed = len(time)
-    sizes = [
-        fixed + len(offset) + len(head) + size
-        for offset, head, size in zip(offsets, value_heads, content_sizes, strict=True)
-    ]
+    offsets = _offset_fields(0, count)
     columns: list[Sequence[bytes]] = [offsets]
-    if time:
-        columns.append([time] * count)
+    lengths: Iterable[int] = map(len, offsets)
+    if times is not None:
+        columns.append(times)
+        lengths = map(add, lengths, map(len, times), strict=True)
     if keys is not None:
-        key_heads, key_contents, key_sizes = _columns_of(keys, _KEYS, _KEY)
-        columns += (key_heads, key_contents)
-        sizes = [size + len(head) + own for size, head, own in zip(sizes, key_heads, key_sizes, strict=True)]
-    columns += (value_heads, contents)
+        heads, contents, sizes = _columns_of(keys, _KEYS, _KEY)
+        columns += (heads, contents)
+        lengths = map(add, lengths, sizes, strict=True)
+    heads, contents, sizes = _columns_of(values, _VALUES, _VALUE)
+    columns += (heads, contents)
     if headers is not None:
         columns.append(headers)
-        sizes = [size + len(own) for size, own in zip(sizes, headers, strict=True)]
-    columns.insert(0, _looked_up(_RECORDS, _RECORD, sizes))
+        lengths = map(add, lengths, map(len, headers), strict=True)
+    columns.insert(0, _looked_up(_RECORDS, _RECORD, list(map(add, lengths, sizes, strict=True))))
     woven = [b""] * (len(columns) * count)
     for slot, column in enumerate(columns):
         woven[slot :: len(columns)] = column
@@ -193,22 +168,20 @@ def _encode_each(
 def _columns_of(
     contents: Sequence[bytes | None], table: Sequence[bytes], tag: bytes
 ) -> tuple[Sequence[bytes], Sequence[bytes], Sequence[int]]:
-    """Return the bytes before each content (none if it is absent), the contents, and their sizes."""
+    """Return the bytes before each content (none if it is absent), the contents, and the size of both together."""
     try:
-        sizes = list(map(len, contents))  # type: ignore[arg-type]  # None has no length: below
-    except TypeError:
+        sizes = [len(content) for content in contents]  # type: ignore[arg-type]  # None has no length: below
+        looked_up = itemgetter(*sizes, 0)  # with one number alone, it would return no tuple
+        return looked_up(table)[:-1], contents, looked_up(_FIELD_SIZES)[:-1]  # type: ignore[return-value]  # no None
+    except TypeError, IndexError:
         present = [content or b"" for content in contents]
-        sizes = list(map(len, present))
-        heads = _looked_up(table, tag, sizes)
-        heads = [b"" if content is None else head for content, head in zip(contents, heads, strict=True)]
-        return heads, present, sizes
-    return _looked_up(table, tag, sizes), contents, sizes  # type: ignore[return-value]  # none of them is None
+    heads = _looked_up(table, tag, list(map(len, present)))
+    heads = [b"" if content is None else head for content, head in zip(contents, heads, strict=True)]
+    return heads, present, list(map(add, map(len, heads), map(len, present), strict=True))
 
 
 def _looked_up(table: Sequence[bytes], tag: bytes, numbers: Sequence[int]) -> list[bytes]:
     """Return tag and varint of each number. `table` contains those below TABLE_SIZE."""
-    if max(numbers) < TABLE_SIZE:
-        return list(map(table.__getitem__, numbers))
     return [table[number] if number < TABLE_SIZE else tag + varint(number) for number in numbers]
 
 
@@ -220,6 +193,5 @@ def _offset_fields(start: int, end: int) -> list[bytes]:
 
 def _timestamp_field(delta_ms: int) -> bytes:
     """Return the field in zigzag encoding. It is omitted if it is 0."""
-    if delta_ms == 0:
-        return b""
-    return _TIMESTAMP + varint(delta_ms << 1 if delta_ms > 0 else (-delta_ms << 1) - 1)
+    number = delta_ms << 1 if delta_ms >= 0 else (-delta_ms << 1) - 1
+    return _TIMESTAMPS[number] if number < TABLE_SIZE else _TIMESTAMP + varint(number)

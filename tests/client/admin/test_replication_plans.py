@@ -43,6 +43,7 @@ def test_a_replica_that_is_behind_goes_first_then_one_whose_rack_has_another() -
     racks = {1: "a", 2: "b", 3: "a"}
     assert planned([partition(0, (1, 2, 3), isr=(1, 3))], 2, racks) == {0: (1, 3)}
     assert planned([partition(0, (1, 2, 3))], 2, racks) == {0: (1, 2)}
+    assert planned([partition(0, (3, 1, 2), isr=(1, 2))], 2, racks) == {0: (1, 2)}
 
 
 def test_what_is_so_already_is_left_out_and_what_is_impossible_is_refused() -> None:

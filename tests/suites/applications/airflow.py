@@ -11,14 +11,15 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from penstock.client.local.ports import free_ports
+from tests import pythons
 from tests.suites import running
 from tests.suites.applications import judge, postgres
 from tests.suites.applications.harness import HERE, WAIT_TIMEOUT_S, Harness, Program, StalledError, fetched_folder, play
 from tests.suites.results import Result
 
 PINNED = HERE / "airflow.txt"
-PYTHON = "python3.14"
-"""Airflow refuses later ones."""
+PYTHON_MINOR = 14
+"""Airflow refuses later versions of Python 3."""
 TRIES = ("part-0", "part-1", "part-2", "flaky-1", "flaky-2", "total-3")
 """What a run of airflow_dag.py notes."""
 SENDERS = 3
@@ -28,9 +29,11 @@ BUSY_PER_PROCESSOR = 3
 
 def run() -> list[Result]:
     """Raises UnavailableError."""
+    if (base := pythons.interpreters().get(PYTHON_MINOR)) is None:
+        raise running.UnavailableError(f"Airflow needs Python 3.{PYTHON_MINOR}, on PATH or in pyenv")
     programs = postgres.find_programs()
     packages = f"--requirement={PINNED}", f"--editable={running.LOCK.parent}[celery]"
-    python = running.environment(fetched_folder(PINNED), *packages, constraints=PINNED, base=PYTHON)
+    python = running.environment(fetched_folder(PINNED), *packages, constraints=PINNED, base=base)
     return play("airflow", lambda harness: _scenario(harness, python, programs))
 
 
