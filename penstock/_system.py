@@ -18,7 +18,7 @@ import tempfile
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -40,6 +40,8 @@ _KEEP_SIZE, _PUNCH_HOLE = 1, 2
 _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _ARENA_BYTES = 64 * 1024 * 1024
+_SIGACTION_BYTES = 256
+"""Room for a `struct sigaction` of any system. That of glibc has 152 bytes."""
 _PROC = Path("/proc")
 _STATE, _USER_TICKS, _SYSTEM_TICKS, _THREADS, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 0, 11, 12, 17, 19, 20, 21
 """The positions of fields in a process's `stat` after the program's name (proc_pid_stat(5))."""
@@ -337,6 +339,20 @@ def signal_handler_address(number: int) -> int | None:
     handler_of = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
     address: int | None = handler_of(number)
     return address
+
+
+def set_python_handler(number: int, handler: Callable[..., object]) -> None:
+    """Replace a signal's handler in Python, and nothing else. Raises ValueError outside of the main thread.
+
+    `signal.signal` alone would also undo `signal.siginterrupt`, and remove a handler in C, such as faulthandler's.
+    """
+    if os.name != "posix":
+        signal.signal(number, handler)
+        return
+    sigaction, action = _c_function("sigaction"), ctypes.create_string_buffer(_SIGACTION_BYTES)
+    sigaction(number, None, action)
+    signal.signal(number, handler)
+    sigaction(number, action, None)
 
 
 def restore_default_action(number: int) -> None:

@@ -2,7 +2,9 @@
 
 import faulthandler
 import os
+import signal
 import sys
+import threading
 import traceback
 import warnings
 from collections.abc import Callable
@@ -15,6 +17,31 @@ HANGS_S = 60
 
 class Timeout(BaseException):
     """Like Airflow's."""
+
+
+def time_out(*_: object) -> None:
+    raise Timeout
+
+
+def time_out_inside(module: str) -> None:
+    """Send one SIGALRM, whose handler raises, at the first import after that of a module has begun.
+
+    Another thread takes it, as it would if the main thread blocked the signal.
+    """
+    unsent = [threading.Thread(target=_take_alarm)]
+
+    def at_import(event: str, _arguments: object) -> None:
+        if event == "import" and unsent and module in sys.modules:
+            (thread := unsent.pop()).start()
+            thread.join()
+
+    signal.signal(signal.SIGALRM, time_out)
+    sys.addaudithook(at_import)
+
+
+def _take_alarm() -> None:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+    signal.raise_signal(signal.SIGALRM)
 
 
 def may_handle(frame: FrameType, event: str, argument: object) -> bool:

@@ -7,11 +7,11 @@ interrupts every wait, and loses no record that was read.
 
 from typing import TYPE_CHECKING
 
-from penstock.client.lazy import import_whole, on_demand
+from penstock.client.interrupts import postponed
+from penstock.client.lazy import on_demand
 
-import_whole("penstock.client.producer.producer")  # it loads all libraries that the next line needs
-
-from penstock.client.blocking.producer import Producer, Transaction  # noqa: E402 - see above
+with postponed():
+    from penstock.client.blocking.producer import Producer, Transaction
 
 if TYPE_CHECKING:
     from penstock.client.blocking.admin import Admin

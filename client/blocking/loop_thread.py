@@ -53,14 +53,15 @@ class SignalSafeCondition(threading.Condition):
         __exit__ = property(attrgetter("_lock.__exit__"))
 
         if sys.version_info < (3, 15):
+            _take = __enter__
 
             def __enter__(self) -> None:
                 taken = []
                 try:
-                    taken.extend(map(call, (self._lock.acquire,)))  # no handler runs between taking it and noting that
+                    taken.extend(map(call, (self._take,)))  # no handler runs between taking it and noting that
                 except BaseException:
                     if taken:
-                        self._lock.release()
+                        self.__exit__(None, None, None)
                     raise
 
 

@@ -6,7 +6,7 @@ process makes its own, and never touches its parent's.
 
 import os
 import threading
-from functools import cache, partial
+from functools import partial
 
 from penstock import _system
 from penstock.client import AccessDeniedError, BufferFullError, PenstockError, UnknownTopicError
@@ -159,8 +159,8 @@ class Broker:
             warn_once(f"some messages to topic {topic!r} are lost: {why}")
 
 
-first_pid = cache(os.getpid)
-"""The process that has made the first transport. A worker does that before it forks, and connects afterwards."""
+_LOADED_IN = os.getpid()
+"""A worker loads the transport before it forks its first children, and connects only afterwards."""
 _brokers: dict[tuple[int, Settings], Broker] = {}
 """By the id of their process. Those of a parent are kept, because freeing them would call its gRPC."""
 # Celery's signals hold this module until the interpreter's last collection, when gRPC can no longer free a channel.
@@ -175,7 +175,7 @@ def broker_for(settings: Settings) -> Broker:
     if (pid, settings) not in _brokers:
         with _locks.setdefault(pid, threading.RLock()):
             if (pid, settings) not in _brokers:
-                _brokers[pid, settings] = Broker(settings, is_forked=pid != first_pid())
+                _brokers[pid, settings] = Broker(settings, is_forked=pid != _LOADED_IN)
     return _brokers[pid, settings]
 
 

@@ -52,7 +52,7 @@ class Cluster:
     """A producer and an admin client, which threads may share. All calls may raise the client's errors."""
 
     def __init__(self, settings: Settings, *, is_forked: bool) -> None:
-        """Open the clients. `is_forked` says that a parent process has made a transport, as a worker does.
+        """Open the clients. `is_forked` says that a parent process has loaded the transport, as a worker does.
 
         Without timeouts, the clients soon give up on a cluster that they have never reached, as its address may be
         wrong. A forked process waits for it. Otherwise an outage would make a new child's retry a dead letter.

@@ -9,7 +9,7 @@ from penstock import __version__
 from penstock.client import OutcomeUnknownError, UnavailableError
 from penstock.client.celery import dead_letters, flower, tokens, worker
 from penstock.client.celery.bell import Bell
-from penstock.client.celery.broker import broker_for, first_pid
+from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
 from penstock.client.celery.routes import KINDS
 from penstock.client.celery.settings import DEFAULT_PORT, SCHEME, Settings, settings_of
@@ -40,7 +40,6 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
         self.bell = Bell()
         self._turn = 0
         """The index of the channel that is asked first for a message."""
-        first_pid()
         worker.adapt()
         dead_letters.adapt()
         tokens.adapt()

@@ -10,27 +10,16 @@ from tests.client.conftest import ServedCluster
 from tests.interpreter import PYTHON
 
 pytestmark = pytest.mark.long
+GEVENT = pytest.mark.skipif(sys.executable != PYTHON, reason="the other Python has no gevent")
 
 IMPORTS = """
-import signal, sys, threading
+import sys
+if sys.argv[4] == "gevent":
+    from gevent import monkey
+    monkey.patch_all()
+from tests.interrupting import Timeout, time_out_inside
 
-class Timeout(BaseException):
-    pass
-
-def on_timer(*_):
-    handled.set()
-    raise Timeout
-
-def at_import(event, said):
-    if event == "import" and not handled.is_set() and sys.argv[3] in sys.modules:
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)
-        while not handled.wait(0.1):  # a signal that comes just before a wait does not end it
-            signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
-
-handled = threading.Event()
-signal.signal(signal.SIGALRM, on_timer)
-signal.signal(signal.SIGURG, lambda *_: None)
-sys.addaudithook(at_import)
+time_out_inside(sys.argv[3])
 try:
     exec(sys.argv[2])
 except Timeout:
@@ -47,20 +36,21 @@ if sys.argv[4] == "fork":
         send(b"after")
         os._exit(0)
     assert os.wait()[1] == 0
-elif sys.argv[4] == "send":
+elif sys.argv[4] != "end":
     send(b"after")
 """
 EACH_IMPORT = """
-import itertools, sys, threading
+import itertools, signal, sys
 from tests import interrupting
 
 def play(place):
     imports = itertools.count()
 
     def at_import(event, _):
-        if event == "import" and threading.current_thread() is threading.main_thread() and next(imports) == place:
-            raise interrupting.Timeout
+        if event == "import" and signal.getsignal(signal.SIGALRM) is interrupting.time_out and next(imports) == place:
+            signal.raise_signal(signal.SIGALRM)
 
+    signal.signal(signal.SIGALRM, interrupting.time_out)
     sys.addaudithook(at_import)
     try:
         from penstock.client.blocking import Producer
@@ -73,6 +63,10 @@ def play(place):
     return True
 
 interrupting.at_each_place(play)
+"""
+POSTPONING = """
+import faulthandler, os, signal, sys, threading
+from penstock.client.interrupts import postponed
 """
 FIRST_CALLS = """
 import sys
@@ -109,6 +103,7 @@ def output_of(program: str, *arguments: str) -> list[str]:
         pytest.param("from penstock.client import Producer", "grpc._cython.cygrpc", "send", marks=pytest.mark.first),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "send"),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "fork"),
+        pytest.param("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "gevent", marks=GEVENT),
         ("from penstock.client.blocking import Producer", "penstock.client.blocking.base", "send"),
         ("from penstock.client import blocking", "google.protobuf.descriptor", "send"),
         ("from penstock.client.celery import Transport", "grpc._cython.cygrpc", "send"),
@@ -121,7 +116,7 @@ def test_a_process_sends_after_an_interrupted_import(served: ServedCluster, stat
 
 
 @pytest.mark.nightly
-def test_a_process_sends_whichever_import_of_its_main_thread_was_interrupted(served: ServedCluster) -> None:
+def test_a_process_sends_whichever_import_a_handler_could_interrupt(served: ServedCluster) -> None:
     served.cluster.create("orders")
     passed = output_of(EACH_IMPORT, served.cluster.bootstrap())
     assert len(passed) > 10
@@ -132,22 +127,69 @@ def test_a_process_may_end_after_an_interrupted_import() -> None:
     assert output_of(IMPORTS, "", "from penstock.client import Admin", "grpc._cython.cygrpc", "end") == ["interrupted"]
 
 
-def test_an_import_that_fails_raises_its_error_and_leaves_no_thread() -> None:
+def test_an_import_that_fails_raises_its_error_and_restores_the_handlers() -> None:
     program = """
-import sys, threading, penstock.client
+import signal, sys, penstock.client
 sys.modules["grpc"] = None
 try:
     penstock.client.Producer
 except ModuleNotFoundError as error:
-    print(error.name, threading.active_count())
+    print(error.name, signal.getsignal(signal.SIGINT).__name__)
 """
-    assert output_of(program) == ["grpc", "1"]
+    assert output_of(program) == ["grpc", "default_int_handler"]
+
+
+def test_each_postponed_handler_runs_once_at_the_end_also_if_one_raises() -> None:
+    program = """
+signal.signal(signal.SIGUSR1, lambda *_: print("handled"))
+try:
+    with postponed():
+        with postponed():
+            signal.raise_signal(signal.SIGINT)
+            signal.raise_signal(signal.SIGUSR1)
+        print("loaded")
+except KeyboardInterrupt:
+    print("interrupted")
+"""
+    assert output_of(POSTPONING + program) == ["loaded", "handled", "interrupted"]
+
+
+def test_postponing_keeps_a_handler_in_c_and_one_that_is_set_meanwhile() -> None:
+    program = """
+signal.signal(signal.SIGUSR1, signal.default_int_handler)
+faulthandler.register(signal.SIGINT, sys.stdout, all_threads=False)
+with postponed():
+    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+signal.raise_signal(signal.SIGUSR1)
+signal.raise_signal(signal.SIGINT)
+"""
+    assert output_of(POSTPONING + program)[0] == "Stack"
+
+
+def test_nothing_is_postponed_by_another_thread_or_in_a_child() -> None:
+    program = """
+def load():
+    with postponed():
+        print(signal.getsignal(signal.SIGINT) is signal.default_int_handler, flush=True)
+
+(thread := threading.Thread(target=load)).start()
+thread.join()
+signal.signal(signal.SIGUSR1, lambda *_: print("handled", flush=True))
+with postponed():
+    if os.fork() == 0:
+        signal.raise_signal(signal.SIGUSR1)
+        os._exit(0)
+    os.wait()
+"""
+    assert output_of(POSTPONING + program) == ["True", "handled"]
 
 
 @pytest.mark.skipif(sys.version_info < (3, 15) or sys.executable != PYTHON, reason="there are no lazy imports")
-def test_a_lazy_import_of_python_finds_the_clients() -> None:
-    program = "lazy from penstock.client import Producer\nprint(Producer.__name__)"
-    assert output_of(program) == ["Producer"]
+def test_a_process_sends_after_an_interrupted_lazy_import(served: ServedCluster) -> None:
+    served.cluster.create("orders")
+    program = "lazy from penstock.client import Producer\n" + IMPORTS
+    assert output_of(program, served.cluster.bootstrap(), "Producer", "grpc._cython.cygrpc", "send") == ["interrupted"]
+    assert [record.value for record in served.cluster.records("orders")] == [b"after"]
 
 
 @pytest.mark.parametrize("places", ["in_penstock", pytest.param("under_penstock", marks=pytest.mark.nightly)])

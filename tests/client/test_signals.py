@@ -87,7 +87,7 @@ def with_a_timer(_bootstrap: str) -> None:
             while True:
                 with lock:
                     pass
-        held += lock._is_owned()
+        held += lock.locked()
     print(held)
 
 

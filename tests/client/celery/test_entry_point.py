@@ -35,6 +35,13 @@ def test_a_program_with_another_broker_gets_one_module_and_no_serializer(tmp_pat
     assert installed ^ without == {"_penstock_kombu"}
 
 
+def test_airflow_with_another_broker_works_if_the_client_cannot_be_imported(tmp_path: Path) -> None:
+    (tmp_path / "airflow.py").touch()
+    (tmp_path / "penstock.py").write_text("print('tried')")
+    program = "import airflow, celery; print(celery.Celery(broker='memory://').send_task('add', task_id='sent'))"
+    assert run(tmp_path, program).split() == ["tried", "sent"]
+
+
 def test_kombu_finds_the_transport_without_celery(tmp_path: Path) -> None:
     program = "from kombu import Connection, Queue; print(Connection('penstock://127.0.0.1:1').transport.driver_name)"
     assert run(tmp_path, program) == "penstock\n"

@@ -14,9 +14,11 @@ pytestmark = pytest.mark.long
 SCHEDULER = """
 import multiprocessing, sys
 from concurrent.futures import ProcessPoolExecutor
+import airflow
 if sys.argv[3] == "kombu first":
     from kombu import Queue
 from celery import Celery
+import celery.backends.base  # as Airflow's executor does
 
 def work():
     pass
@@ -27,28 +29,17 @@ def send(url):
     task = app.tasks["work"]
     before = set(sys.modules)
     task.apply_async(task_id="sent")  # the timer is around this
-    return [name for name in sys.modules.keys() - before if name.startswith(("penstock", "grpc", "google", "h2"))]
+    loaded = {name for name in sys.modules.keys() - before if name.startswith(("penstock", "grpc", "google", "h2"))}
+    return sorted(name for name in loaded if not name.startswith("penstock.client.celery"))
 
 if __name__ == "__main__":
     with ProcessPoolExecutor(1, multiprocessing.get_context(sys.argv[2])) as pool:
-        print(pool.submit(send, sys.argv[1]).result())
+        print(*pool.submit(send, sys.argv[1]).result())
 """
 INTERRUPTED_IMPORT = """
-import signal, sys, threading
+import sys
 from celery import Celery, shared_task
-
-class Timeout(BaseException):
-    pass
-
-def on_timer(*_):
-    handled.set()
-    raise Timeout
-
-def at_import(event, _):
-    if event == "import" and not handled.is_set() and "grpc._cython.cygrpc" in sys.modules:
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)
-        while not handled.wait(0.1):  # a signal that comes just before a wait does not end it
-            signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
+from tests.interrupting import Timeout, time_out_inside
 
 app = Celery("scheduler", broker=sys.argv[1])
 
@@ -59,10 +50,7 @@ def work():
 def send(task_id):
     app.send_task("work", task_id=task_id) if sys.argv[2] == "by name" else work.apply_async(task_id=task_id)
 
-handled = threading.Event()
-signal.signal(signal.SIGALRM, on_timer)
-signal.signal(signal.SIGURG, lambda *_: None)
-sys.addaudithook(at_import)
+time_out_inside("grpc._cython.cygrpc")
 try:
     send("first")
 except Timeout:
@@ -101,8 +89,13 @@ def run(node: DevCluster, folder: Path, program: str, *arguments: str) -> tuple[
 
 
 @pytest.mark.parametrize(("start", "order"), [("fork", "kombu first"), ("forkserver", "celery first")])
-def test_a_new_child_has_loaded_the_transport_before_it_sends(node: DevCluster, tmp_path: Path, start, order) -> None:
-    assert run(node, tmp_path, SCHEDULER, start, order) == (["[]"], ["sent"])
+def test_a_new_child_of_airflow_has_loaded_the_clients_before_it_sends(
+    node: DevCluster, tmp_path: Path, start, order
+) -> None:
+    (tmp_path / "airflow.py").touch()  # the suite `airflow` has the real one
+    loaded, sent = run(node, tmp_path, SCHEDULER, start, order)
+    assert set(loaded) <= {"penstock.client.delays", "penstock.protocol.due_times"}
+    assert sent == ["sent"]
 
 
 @pytest.mark.parametrize("how", ["by name", "task"])
