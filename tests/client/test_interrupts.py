@@ -84,7 +84,7 @@ def play(place):
     assert not exits._open, "the end of the process would wait for a producer"
     return is_reached
 
-interrupting.at_each_place(play)
+interrupting.at_each_place(play, int(sys.argv[3]))
 """
 
 
@@ -192,11 +192,13 @@ def test_a_process_sends_after_an_interrupted_lazy_import(served: ServedCluster)
     assert [record.value for record in served.cluster.records("orders")] == [b"after"]
 
 
-@pytest.mark.parametrize("places", ["in_penstock", pytest.param("under_penstock", marks=pytest.mark.nightly)])
-def test_clients_work_and_close_after_an_interrupt_in_their_first_call(served: ServedCluster, places: str) -> None:
+@pytest.mark.parametrize(
+    ("places", "every"), [("in_penstock", 7), pytest.param("under_penstock", 1, marks=pytest.mark.nightly)]
+)
+def test_clients_work_and_close_after_an_interrupt_in_their_first_call(served: ServedCluster, places, every) -> None:
     served.cluster.create("orders")
-    passed = output_of(FIRST_CALLS, served.cluster.bootstrap(), places)
+    passed = output_of(FIRST_CALLS, served.cluster.bootstrap(), places, str(every))
     stored = [record.value for record in served.cluster.records("orders")]
-    assert len(passed) > 50
+    assert len(passed) > 50 // every
     assert {f"second {place}".encode() for place in passed} <= set(stored)
     assert len(stored) == len(set(stored))

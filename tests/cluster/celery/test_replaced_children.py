@@ -7,7 +7,7 @@ import pytest
 
 from tests.cluster.celery.sites import Site
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 
 
 def test_children_that_replace_others_send_each_retry_and_each_step_of_a_chain(make_site: Callable[..., Site]) -> None:

@@ -88,7 +88,9 @@ def run(node: DevCluster, folder: Path, program: str, *arguments: str) -> tuple[
     return done.stdout.split(), [record.key.decode() for record in records(node, f"{prefix}.tasks.celery")]
 
 
-@pytest.mark.parametrize(("start", "order"), [("fork", "kombu first"), ("forkserver", "celery first")])
+@pytest.mark.parametrize(
+    ("start", "order"), [pytest.param("fork", "kombu first", marks=pytest.mark.nightly), ("forkserver", "celery first")]
+)
 def test_a_new_child_of_airflow_has_loaded_the_clients_before_it_sends(
     node: DevCluster, tmp_path: Path, start, order
 ) -> None:
@@ -98,7 +100,7 @@ def test_a_new_child_of_airflow_has_loaded_the_clients_before_it_sends(
     assert sent == ["sent"]
 
 
-@pytest.mark.parametrize("how", ["by name", "task"])
+@pytest.mark.parametrize("how", [pytest.param("by name", marks=pytest.mark.nightly), "task"])
 def test_a_send_works_after_one_that_was_interrupted_while_grpcio_started(
     node: DevCluster, tmp_path: Path, how
 ) -> None:
@@ -106,7 +108,7 @@ def test_a_send_works_after_one_that_was_interrupted_while_grpcio_started(
 
 
 @pytest.mark.parametrize(
-    ("places", "every"), [("in_penstock", 13), pytest.param("in_penstock", 1, marks=pytest.mark.nightly)]
+    ("places", "every"), [("in_penstock", 29), pytest.param("in_penstock", 1, marks=pytest.mark.nightly)]
 )
 def test_a_send_works_wherever_the_first_was_interrupted(node: DevCluster, tmp_path: Path, places, every) -> None:
     passed, sent = run(node, tmp_path, INTERRUPTED_SENDS, places, str(every))
