@@ -104,8 +104,15 @@ def output_of(program: str, *arguments: str) -> list[str]:
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "send"),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "fork"),
         pytest.param("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "gevent", marks=GEVENT),
-        ("from penstock.client.blocking import Producer", "penstock.client.blocking.base", "send"),
-        ("from penstock.client import blocking", "google.protobuf.descriptor", "send"),
+        pytest.param(
+            "from penstock.client.blocking import Producer",
+            "penstock.client.blocking.base",
+            "send",
+            marks=pytest.mark.nightly,
+        ),
+        pytest.param(
+            "from penstock.client import blocking", "google.protobuf.descriptor", "send", marks=pytest.mark.nightly
+        ),
         ("from penstock.client.celery import Transport", "grpc._cython.cygrpc", "send"),
     ],
 )
@@ -123,6 +130,7 @@ def test_a_process_sends_whichever_import_a_handler_could_interrupt(served: Serv
     assert [record.value.decode() for record in served.cluster.records("orders")] == passed
 
 
+@pytest.mark.nightly
 def test_a_process_may_end_after_an_interrupted_import() -> None:
     assert output_of(IMPORTS, "", "from penstock.client import Admin", "grpc._cython.cygrpc", "end") == ["interrupted"]
 
