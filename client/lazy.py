@@ -16,6 +16,8 @@ from importlib import import_module
 from importlib.machinery import PathFinder
 from typing import Any
 
+from penstock.client.interrupts import postponed
+
 _loading = threading.RLock()
 """A fork waits for this lock. Otherwise a child would hang on a module that a thread of its parent was importing."""
 if hasattr(os, "register_at_fork"):  # eventlet replaces the lock when it patches, so the handlers look it up
@@ -28,11 +30,12 @@ def on_demand(package: dict[str, Any], modules: Mapping[str, str]) -> tuple[Call
 
     def find(name: str) -> Any:
         if name in modules:
-            with _loading:
+            with _loading, postponed():
                 package[name] = getattr(import_module(f"{package['__name__']}.{modules[name]}"), name)
             return package[name]
         if name.isidentifier() and name[0] != "_" and PathFinder.find_spec(name, package["__path__"]):
-            return import_module(f"{package['__name__']}.{name}")  # as in `penstock.client.errors.TlsError`
+            with postponed():
+                return import_module(f"{package['__name__']}.{name}")  # as in `penstock.client.errors.TlsError`
         raise AttributeError(f"module {package['__name__']!r} has no attribute {name!r}")
 
     return find, lambda: sorted({*package, *modules})

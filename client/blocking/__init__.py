@@ -7,8 +7,11 @@ interrupts every wait, and loses no record that was read.
 
 from typing import TYPE_CHECKING
 
-from penstock.client.blocking.producer import Producer, Transaction
+from penstock.client.interrupts import postponed
 from penstock.client.lazy import on_demand
+
+with postponed():
+    from penstock.client.blocking.producer import Producer, Transaction
 
 if TYPE_CHECKING:
     from penstock.client.blocking.admin import Admin

@@ -3,6 +3,9 @@
 Needs the extra `celery`. It uses only the public API of the client, and nothing else in Penstock imports it.
 """
 
-from penstock.client.celery.transport import Transport
+from penstock.client.interrupts import postponed
+
+with postponed():
+    from penstock.client.celery.transport import Transport
 
 __all__ = ["Transport"]

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.long
 
 OTHER_BROKER = """
 import importlib.metadata, sys
+importlib.metadata.entry_points()  # which imports modules of its own
 if sys.argv[1] == "without":
     importlib.metadata.entry_points = lambda **_: []
 from celery import Celery
@@ -32,6 +33,13 @@ def test_a_program_with_another_broker_gets_one_module_and_no_serializer(tmp_pat
     (tmp_path / "penstock.py").write_text("raise SystemExit('a file of the program hides the package')")
     installed, without = (set(run(tmp_path, OTHER_BROKER, how).splitlines()) for how in ("with", "without"))
     assert installed ^ without == {"_penstock_kombu"}
+
+
+def test_airflow_with_another_broker_works_if_the_client_cannot_be_imported(tmp_path: Path) -> None:
+    (tmp_path / "airflow.py").touch()
+    (tmp_path / "penstock.py").write_text("print('tried')")
+    program = "import airflow, celery; print(celery.Celery(broker='memory://').send_task('add', task_id='sent'))"
+    assert run(tmp_path, program).split() == ["tried", "sent"]
 
 
 def test_kombu_finds_the_transport_without_celery(tmp_path: Path) -> None:
