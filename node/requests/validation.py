@@ -35,7 +35,7 @@ from penstock.protocol.kafka_batch import (
     without_ignored_fields,
 )
 from penstock.protocol.kafka_records import decode_records, first_keyless
-from penstock.protocol.kafka_survey import renumbered, survey_records, with_largest_time
+from penstock.protocol.kafka_survey import ANY_HEADERS, renumbered, survey_records, with_largest_time
 from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS, MAX_COMPACTED_RECORDS_SIZE, MAX_RECORDS_SIZE
 from penstock.protocol.payload import check_payload, kafka_data
 from penstock.protocol.reasons import Reason
@@ -147,6 +147,9 @@ def _refuse_wrong(topic: TopicInfo, keys: Column, values: Column, schemas: Schem
 
 # ---- Checks of what producers send
 
+RECORDS_IN_LOOP = 10_000
+HEADERS_IN_LOOP = 30_000
+"""The most records and headers of a Kafka batch that are read on the event loop. Together they take about 15 ms."""
 RECORDS_IN_LOOP_BYTES = 256 * 1024
 """The size of a compressed Kafka batch up to which `admit_kafka` is quick."""
 UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
@@ -183,16 +186,21 @@ def admit_kafka(
     topic: TopicInfo,
     now_ms: int,
     schemas: Schemas = no_schemas,
-    unpacked_bytes: int = MAX_RECORDS_SIZE,
+    *,
+    in_loop: bool = False,
 ) -> tuple[BatchHeader, bytes]:
     """Check a whole Kafka batch of a client as `admit` does, and return its header and the payload to be stored.
 
     It reads the records, and corrects their offsets and the largest timestamp. That takes long for large batches: call
-    it in a thread unless `is_quick_to_admit`. If the records exceed `unpacked_bytes` after decompression, or
-    MAX_COMPACTED_RECORDS_SIZE if the topic `reads_records`, it raises INVALID_BATCH. The batch must be appended with
-    this `now_ms`, because the payload states it if the topic has append times.
+    it in a thread, or with `in_loop` if it `is_quick_to_admit`. It raises INVALID_BATCH if the records exceed
+    MAX_RECORDS_SIZE after decompression, MAX_COMPACTED_RECORDS_SIZE if the topic `reads_records`, or with `in_loop` one
+    of the loop's limits. The batch must be appended with this `now_ms`, because the payload states it if the topic has
+    append times.
     """
     header, payload = _parsed_kafka(batch, topic)
+    unpacked_bytes, headers = (UNPACKED_IN_LOOP_BYTES, HEADERS_IN_LOOP) if in_loop else (MAX_RECORDS_SIZE, ANY_HEADERS)
+    if in_loop and header.record_count > RECORDS_IN_LOOP:
+        raise PenstockError(Reason.INVALID_BATCH, "the batch has too many records for the event loop")
     reads_records = topic.config.reads_records
     if reads_records:
         unpacked_bytes = min(unpacked_bytes, MAX_COMPACTED_RECORDS_SIZE)
@@ -201,7 +209,7 @@ def admit_kafka(
             data, start = payload, HEADER_BYTES  # the records are not copied
         else:
             data, start = kafka_data(payload, unpacked_bytes), 0
-        smallest_ms, largest_ms, is_numbered = survey_records(header, data, start)
+        smallest_ms, largest_ms, is_numbered = survey_records(header, data, start, headers)
         check_times(topic, smallest_ms, largest_ms, now_ms)
         if not is_numbered:
             payload = renumbered(header, data[start:])
@@ -215,7 +223,7 @@ def admit_kafka(
 
 
 def is_quick_to_admit(batch: "bytes | bytearray | memoryview") -> bool:
-    """Whether `admit_kafka` may run on the event loop, if it is given UNPACKED_IN_LOOP_BYTES."""
+    """Whether `admit_kafka` may be tried on the event loop, with `in_loop`."""
     return len(batch) <= RECORDS_IN_LOOP_BYTES or (len(batch) <= UNPACKED_IN_LOOP_BYTES and not is_compressed(batch))
 
 

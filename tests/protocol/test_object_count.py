@@ -7,7 +7,7 @@ from google.protobuf.message import DecodeError, Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.protocol.object_count import count_objects, layout_of
+from penstock.protocol.object_count import SLICE_FIELDS, count_objects, layout_of
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from tests.fuzz.damage import damaged
@@ -17,6 +17,13 @@ RECORDS = st.fixed_dictionaries({"value": st.binary(), "headers": st.lists(st.ju
 PUBLISHES = st.builds(lambda records: PublishRequest(topic="t", records=records), st.lists(RECORDS, max_size=5))
 ASSIGNMENTS = st.lists(st.fixed_dictionaries({"replicas": st.lists(st.integers(0, 300), max_size=3)}), max_size=3)
 CREATIONS = st.builds(lambda assignments: CreateTopicRequest(name="t", assignments=assignments), ASSIGNMENTS)
+
+
+def counted(layout: Any, data: bytes, most: int) -> int:
+    *pauses, objects = count_objects(layout, data, most)
+    assert set(pauses) <= {None}
+    assert objects is not None
+    return objects
 
 
 def objects_in(message: Message) -> int:
@@ -29,7 +36,7 @@ def objects_in(message: Message) -> int:
 
 @given(PUBLISHES)
 def test_records_and_their_headers_count(request: PublishRequest) -> None:
-    assert count_objects(layout_of(PublishRequest.DESCRIPTOR), request.SerializeToString(), ENOUGH) == objects_in(
+    assert counted(layout_of(PublishRequest.DESCRIPTOR), request.SerializeToString(), ENOUGH) == objects_in(
         request
     )
 
@@ -42,7 +49,7 @@ def test_whatever_the_parser_takes_has_no_more_objects_than_were_counted(data: A
         parsed = kind.FromString(sent)
     except DecodeError:
         return
-    assert count_objects(layout, sent, ENOUGH) >= objects_in(parsed)
+    assert counted(layout, sent, ENOUGH) >= objects_in(parsed)
 
 
 @pytest.mark.parametrize(
@@ -58,4 +65,20 @@ def test_whatever_the_parser_takes_has_no_more_objects_than_were_counted(data: A
 )
 def test_no_spelling_gets_more_past_the_limit(data: bytes) -> None:
     PublishRequest.FromString(data)
-    assert count_objects(layout_of(PublishRequest.DESCRIPTOR), data, 1_000) > 1_000
+    assert counted(layout_of(PublishRequest.DESCRIPTOR), data, 1_000) > 1_000
+
+
+@pytest.mark.parametrize(
+    ("fields", "pauses"), [(0, 0), (SLICE_FIELDS, 0), (SLICE_FIELDS + 1, 1), (9 * SLICE_FIELDS, 8)]
+)
+def test_counting_pauses_after_each_slice_of_fields_at_any_depth(fields: int, pauses: int) -> None:
+    flat = PublishRequest(records=[{}] * fields)
+    nested = PublishRequest(records=[{"headers": [{}] * (fields - 1)}] if fields else [])
+    for request in (flat, nested):
+        steps = count_objects(layout_of(PublishRequest.DESCRIPTOR), request.SerializeToString(), ENOUGH)
+        assert list(steps) == [None] * pauses + [fields]
+
+
+def test_a_large_value_is_one_field() -> None:
+    data = PublishRequest(records=[{"value": bytes(1 << 20)}]).SerializeToString()
+    assert list(count_objects(layout_of(PublishRequest.DESCRIPTOR), data, ENOUGH)) == [1]

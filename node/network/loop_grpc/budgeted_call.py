@@ -5,7 +5,7 @@ those that a call has in memory, whether or not it has *reserved* them in a pool
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Protocol, cast
 
@@ -51,6 +51,7 @@ FEW_OBJECTS = 128
 """A request with at most this many objects never waits for their memory."""
 MANY_OBJECTS = 2_000
 """A request with more objects than this waits in the separate queue of `HeavyWork`."""
+SLICE_US = 100  # the estimated work for counting one slice of a request's fields
 MESSAGE_US = 10  # the estimated work for any message
 UNPACKED_BYTES_PER_US = 512  # the estimated speed of decompression
 MOST_EXPANSION = 1_032
@@ -64,11 +65,14 @@ class RequestParser(Protocol):
     is_stream: bool
     """Whether a call has any number of requests."""
 
-    def count(self, data: bytes) -> int:
-        """Return the number of objects in a request. Raises PenstockError if it has too many."""
+    def count(self, data: bytes) -> Iterator[int | None]:
+        """Yield None between slices of the work, and at last the number of objects in a request."""
+
+    def check(self, objects: int) -> None:
+        """Raise PenstockError if a request has too many objects."""
 
     def parse(self, data: bytes) -> Any:
-        """Return a request that was counted."""
+        """Return a request that was counted and checked."""
 
 
 class BudgetedConnection(Holder, Protocol):
@@ -168,7 +172,12 @@ class BudgetedCall(ServedCall):
         data = await self._receive()
         if data is None:
             return await self._end_of_requests()
-        objects = parser.count(data)
+        counting = parser.count(data)
+        while (objects := next(counting)) is None:  # the first slice is paid for with the call or the message
+            await self._account.turn(SLICE_US)
+            if self._has_ended:
+                return await self._end_of_requests()
+        parser.check(objects)
         if objects > FEW_OBJECTS:
             await self._reserve(self._memory.parsed, objects * OBJECT_BYTES)
         if objects > MANY_OBJECTS:

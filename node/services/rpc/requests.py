@@ -4,9 +4,10 @@ gRPC reads and parses the request of a unary call before any handler runs. So ev
 client-streaming, and `RequestReader` reads the request only after the interceptors before it have accepted the call.
 """
 
-from collections.abc import AsyncIterator, Callable
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
 from inspect import isasyncgenfunction
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import grpc
 from google.protobuf.descriptor_pool import Default
@@ -15,7 +16,7 @@ from google.protobuf.message import DecodeError
 from penstock.internal.v1 import data_pb2 as twins
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.network.handlers import changed
-from penstock.node.network.loop_grpc.budgeted_call import FEW_OBJECTS
+from penstock.node.network.loop_grpc.budgeted_call import FEW_OBJECTS, budgeted
 from penstock.node.services.rpc.interceptors import Continuation
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
@@ -33,6 +34,8 @@ WITH_LONG_LISTS = frozenset(
     | {"CopyAccess"}
 )
 """The methods whose limits on items allow requests larger than MAX_PLAIN_REQUEST_BYTES."""
+SLICES_PER_TURN = 32
+"""How much of a request is counted in one turn of the event loop, if its call has no budget."""
 
 
 def max_request_bytes(method: str) -> int:
@@ -60,24 +63,35 @@ class LimitedParser:
         self._layout = layout_of(request_type)
 
     def __call__(self, data: bytes) -> Any:
-        """Check and parse a request in one step, for a server that calls this only with the complete request."""
+        """Check and parse a request of a call without a budget. `_read` must finish one that takes over a turn."""
         if len(data) > self.max_bytes:
             raise self._error(
                 Reason.REQUEST_TOO_LARGE, f"the request has {len(data)} bytes, the limit is {self.max_bytes}"
             )
-        self.count(data)
+        return self.go_on(data, self.count(data))
+
+    def go_on(self, data: bytes, counting: Iterator[int | None]) -> Any:
+        """Count for one turn. Return the parsed request, or an `_Uncounted`."""
+        slices = 1
+        while (objects := next(counting)) is None:
+            if slices == SLICES_PER_TURN:
+                return _Uncounted(self, data, counting)
+            slices += 1
+        self.check(objects)
         return self.parse(data)
 
-    def count(self, data: bytes) -> int:
-        """Return the number of objects in a request. Raises REQUEST_TOO_LARGE."""
-        objects = count_objects(self._layout, data, self._most_objects)
+    def count(self, data: bytes) -> Iterator[int | None]:
+        """Yield None between slices of the work, and at last the number of objects in a request."""
+        return count_objects(self._layout, data, self._most_objects)
+
+    def check(self, objects: int) -> None:
+        """Raise REQUEST_TOO_LARGE if a request has too many objects."""
         if objects > self._most_objects:
             text = f"the request has more than {self._most_objects} records, headers and other items"
             raise self._error(Reason.REQUEST_TOO_LARGE, f"{text} (limits.request_objects): send several requests")
-        return objects
 
     def parse(self, data: bytes) -> Any:
-        """Parse a request that `count` has accepted. Raises INVALID_ARGUMENT."""
+        """Parse a request that `check` has accepted. Raises INVALID_ARGUMENT."""
         try:
             return self._parse(data)
         except DecodeError as error:
@@ -88,6 +102,40 @@ class LimitedParser:
     def _error(self, reason: Reason, text: str) -> PenstockError:
         """Make the error for a bad request. On a stream, earlier requests may have had their effects."""
         return PenstockError(reason, text, {"stream": "ended"} if self.is_stream else None)
+
+
+class _Uncounted(NamedTuple):
+    """A request that is counted only in part. grpcio's deserializers cannot wait for a later turn."""
+
+    parser: LimitedParser
+    data: bytes
+    counting: Iterator[int | None]
+
+
+async def _read(context: Context) -> Any:
+    """Return the next request of a call, or grpc.aio.EOF."""
+    request = await context.read()
+    while type(request) is _Uncounted:
+        await asyncio.sleep(0)
+        request = request.parser.go_on(request.data, request.counting)
+    return request
+
+
+class _CountingContext:
+    """The context of a stream without a budget, and its iterator of requests. It never gives out an `_Uncounted`."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._context, name)
+
+    async def read(self) -> Any:
+        return await _read(self._context)
+
+    async def __aiter__(self) -> AsyncIterator[Any]:
+        while (request := await self.read()) is not grpc.aio.EOF:
+            yield request
 
 
 class UnreadRequests(grpc.aio.ServerInterceptor):
@@ -124,15 +172,34 @@ class RequestReader(grpc.aio.ServerInterceptor):
             method, parse = handler_call_details.method, handler.request_deserializer
             parser = LimitedParser(method, parse, self._most_objects, is_stream=handler.request_streaming)
             handler = handler._replace(request_deserializer=parser)
+            if handler.request_streaming:
+                return changed(handler, _counting)
         return handler if handler.request_streaming else changed(handler, _reading)
 
 
 def _reading(behavior: Any) -> Any:
     async def call(_: Any, context: Context) -> Any:
-        return await behavior(_given(await context.read()), context)
+        return await behavior(_given(await _read(context)), context)
 
     async def generate(_: Any, context: Context) -> AsyncIterator[Any]:
-        async for response in behavior(_given(await context.read()), context):
+        async for response in behavior(_given(await _read(context)), context):
+            yield response
+
+    return generate if isasyncgenfunction(behavior) else call
+
+
+def _counting(behavior: Any) -> Any:
+    def begin(requests: Any, context: Context) -> Any:
+        if budgeted(context) is not None:
+            return behavior(requests, context)
+        counting = _CountingContext(context)
+        return behavior(counting, counting)
+
+    async def call(requests: Any, context: Context) -> Any:
+        return await begin(requests, context)
+
+    async def generate(requests: Any, context: Context) -> AsyncIterator[Any]:
+        async for response in begin(requests, context):
             yield response
 
     return generate if isasyncgenfunction(behavior) else call

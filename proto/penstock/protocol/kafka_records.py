@@ -143,13 +143,6 @@ def first_keyless(data: bytes, count: int) -> int | None:
     return None
 
 
-def signed_at(data: bytes, position: int) -> tuple[int, int]:
-    """Return the number at a position, and where it ends. Raises InvalidBatchError, and IndexError at the end."""
-    first = data[position]
-    number, position = _varint(data, position + 1, first) if first > 127 else (first, position + 1)
-    return (number >> 1) ^ -(number & 1), position
-
-
 def _varint(data: bytes, position: int, first: int) -> tuple[int, int]:
     """Read the rest of a number whose first byte is known. Return it, still in zigzag encoding, and where it ends."""
     number = first & 0x7F

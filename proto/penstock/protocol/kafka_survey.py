@@ -13,7 +13,7 @@ from typing import NamedTuple
 from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, InvalidBatchError
 from penstock.protocol.kafka_batch import HEADER_BYTES, seal_kafka
 from penstock.protocol.kafka_compression import compress_for_kafka
-from penstock.protocol.kafka_records import decode_records, encode_records, signed_at
+from penstock.protocol.kafka_records import decode_records, encode_records
 from penstock.protocol.tuples import new
 from penstock.protocol.varints import read_varint
 
@@ -21,6 +21,7 @@ BLOCK_RECORDS = 64
 FEWEST_COMPARED = 12
 """Fewer records than this are read more quickly than compared."""
 MOST_COMPARED_HEADER_BYTES = 64
+ANY_HEADERS = 1 << 62
 _MIN_INT64, _MAX_INT64 = -(2**63), 2**63 - 1
 _WRONG_LENGTH = "its fields do not have the length that it states"
 _OFFSET_BYTES = {first: bytes(range(first, first + 0x80, 2)) for first in (0, 0x80)}
@@ -41,20 +42,25 @@ class RecordSurvey(NamedTuple):
     """Whether the offset deltas are 0, 1, 2 and so on."""
 
 
-def survey_records(header: BatchHeader, data: bytes, at: int = 0) -> RecordSurvey:
-    """Read the uncompressed records of a batch that has some, which begin at `at`. Raises InvalidBatchError."""
-    start, count, is_numbered = at, header.record_count, True
+def survey_records(header: BatchHeader, data: bytes, at: int = 0, most_headers: int = ANY_HEADERS) -> RecordSurvey:
+    """Read the uncompressed records of a batch that has some, which begin at `at`. Raises InvalidBatchError.
+
+    It also raises that instead of reading more than `most_headers` headers. Each block adds its share of them to what
+    may be read, so that a batch with too many is given up early.
+    """
+    start, count, is_numbered, headers_left = at, header.record_count, True, 0
     stamps: set[int] = set()  # the timestamp deltas, in zigzag encoding
     for number in range(0, count, BLOCK_RECORDS):
         block = range(number, min(count, number + BLOCK_RECORDS))
+        headers_left += most_headers * len(block) // count
         if len(block) >= FEWEST_COMPARED:
-            places, is_right = _read(data, at, block[:1], stamps)
+            places, is_right, headers_left = _read(data, at, block[:1], stamps, headers_left)
             is_numbered &= is_right
             if _are_alike(data, at, places, len(block), stamps):
                 at += len(block) * (places[-1] - at)
                 continue
             at, block = places[-1], block[1:]
-        places, is_right = _read(data, at, block, stamps)
+        places, is_right, headers_left = _read(data, at, block, stamps, headers_left)
         at, is_numbered = places[-1], is_numbered and is_right
     if at != len(data):
         raise InvalidBatchError(f"{count} records have {at - start} bytes, but the batch has {len(data) - start}")
@@ -67,8 +73,12 @@ def survey_records(header: BatchHeader, data: bytes, at: int = 0) -> RecordSurve
     return new(RecordSurvey, (smallest_ms, largest_ms, is_numbered))
 
 
-def _read(data: bytes, at: int, numbers: range, stamps: set[int]) -> tuple[_Places, bool]:  # noqa: C901, PLR0912, PLR0915 - see below
-    """Check records, and add to `stamps`. Return the places of the last, and whether all have their numbers as offsets.
+def _read(  # noqa: C901, PLR0912, PLR0915 - see below
+    data: bytes, at: int, numbers: range, stamps: set[int], headers_left: int
+) -> tuple[_Places, bool, int]:
+    """Check records, and add to `stamps`.
+
+    Return the places of the last, whether all have their numbers as offsets, and how many more headers may be read.
 
     Numbers of one or two bytes are read in place, since a call for each would take three times as long. They stay in
     zigzag encoding, where an odd number is negative.
@@ -108,7 +118,15 @@ def _read(data: bytes, at: int, numbers: range, stamps: set[int]) -> tuple[_Plac
             else:
                 length, value_at = read_varint(data, key_end)
             value_end = value_at if length & 1 else value_at + (length >> 1)
-            end = _after_headers(data, value_end) if data[value_end] else value_end + 1
+            end = value_end + 1
+            if headers := data[value_end]:
+                if headers > 0x7F:
+                    headers, end = read_varint(data, value_end)
+                if headers & 1:
+                    raise InvalidBatchError(_WRONG_LENGTH)  # noqa: TRY301 - as below
+                if (headers_left := headers_left - (headers >> 1)) < 0:
+                    raise InvalidBatchError("it has too many headers")  # noqa: TRY301 - as below
+                end = _after_headers(data, end, headers >> 1)
             if (end - at) * 2 != size:
                 raise InvalidBatchError(_WRONG_LENGTH)  # noqa: TRY301 - it gets the number of the record
             at = end
@@ -116,7 +134,7 @@ def _read(data: bytes, at: int, numbers: range, stamps: set[int]) -> tuple[_Plac
         raise InvalidBatchError(f"the batch ends within record {number}") from None
     except (InvalidBatchError, OverflowError) as error:
         raise InvalidBatchError(f"record {number} is malformed: {error}") from error
-    return (time_at, offset_at, key_at, key_end, value_at, value_end, end), is_numbered
+    return (time_at, offset_at, key_at, key_end, value_at, value_end, end), is_numbered, headers_left
 
 
 def _are_alike(data: bytes, begin: int, places: _Places, count: int, stamps: set[int]) -> bool:
@@ -144,23 +162,23 @@ def _are_alike(data: bytes, begin: int, places: _Places, count: int, stamps: set
     return True
 
 
-def _after_headers(data: bytes, position: int) -> int:
-    """Return where the headers of a record end."""
-    count, position = signed_at(data, position)
-    if count < 0:
-        raise InvalidBatchError(_WRONG_LENGTH)
+def _after_headers(data: bytes, at: int, count: int) -> int:
+    """Return where `count` headers end. Lengths are read as in `_read`. A negative one stands for an absent value."""
     for _ in range(count):
-        size, position = signed_at(data, position)
-        if size < 0:
+        if (length := data[at]) < 0x80:
+            at += 1
+        else:
+            length, at = read_varint(data, at)
+        if length & 1:
             raise InvalidBatchError("a header has no name")
-        position = _after(data, position + size)
-    return position
-
-
-def _after(data: bytes, position: int) -> int:
-    """Return where a length and its content end. A negative length stands for an absent field."""
-    size, position = signed_at(data, position)
-    return position + size if size > 0 else position
+        at += length >> 1
+        if (length := data[at]) < 0x80:
+            at += 1
+        else:
+            length, at = read_varint(data, at)
+        if not length & 1:
+            at += length >> 1
+    return at
 
 
 def with_largest_time(header: BatchHeader, payload: bytes, largest_ms: int) -> tuple[BatchHeader, bytes]:

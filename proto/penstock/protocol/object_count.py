@@ -3,6 +3,7 @@
 An empty record takes two bytes in a request and some hundred in memory, so a limit of bytes does not bound the cost.
 """
 
+from collections.abc import Iterator
 from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
@@ -11,6 +12,8 @@ from penstock.protocol.varints import read_varint
 
 FIELDS_PER_OBJECT = 16
 """This many plain fields cost as much as an object. A message may repeat a field any number of times."""
+SLICE_FIELDS = 256
+"""Counting pauses after this many fields."""
 MOST_DEPTH = 32
 _NOT_PACKED = {FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES}
 _VARINT, _LENGTH = 0, 2
@@ -32,22 +35,25 @@ def layout_of(message: Any, depth: int = 0) -> Layout:
     return layout
 
 
-def count_objects(layout: Layout, data: bytes, most: int) -> int:
-    """Return how many nested messages and items of lists the message has, or any number above `most` if it has more.
+def count_objects(layout: Layout, data: bytes, most: int) -> Iterator[int | None]:  # noqa: C901  a call for each field is slow
+    """Yield None between slices of fields, and at last how many nested messages and items of lists the message has.
 
-    Where objects cannot be counted exactly, each byte counts as one: in packed numbers, and in the rest of a message
-    that is unusually encoded.
+    If it has more than `most`, the result is any number above that. Where objects cannot be counted exactly, each byte
+    counts as one: in packed numbers, and in the rest of a message that is unusually encoded.
     """
-    objects, fields = _count(layout, data, 0, len(data), 0, most)
-    fields //= FIELDS_PER_OBJECT
-    return objects if objects > fields else fields
-
-
-def _count(layout: Layout, data: bytes, at: int, end: int, depth: int, most: int) -> tuple[int, int]:
-    """Return the objects and fields of the message from `at` to `end`. It runs for each field of each request."""
-    objects = fields = 0
-    known, most_fields = len(layout) << 3, (most + 1) * FIELDS_PER_OBJECT
-    while at < end and objects <= most and fields < most_fields:
+    objects = fields = at = 0
+    end, pause_at, most_fields = len(data), SLICE_FIELDS, (most + 1) * FIELDS_PER_OBJECT
+    outer: list[tuple[Layout, int]] = []  # the layout and the end of each message around the present one
+    while objects <= most and fields < most_fields:
+        if at == end:
+            if not outer:
+                break
+            layout, end = outer.pop()
+            continue
+        if fields == pause_at:
+            pause_at += SLICE_FIELDS
+            yield None
+        fields += 1
         try:
             tag, number, begin = data[at], data[at + 1], at + 2
             if tag > 0x7F or tag & 5:  # a long tag, or no number follows it
@@ -55,19 +61,24 @@ def _count(layout: Layout, data: bytes, at: int, end: int, depth: int, most: int
             elif number > 0x7F:
                 number, begin = read_varint(data, at + 1)
         except LookupError, OverflowError:
-            return objects + end - at, fields
+            objects, at = objects + end - at, end
+            continue
         has_length = tag & 7 == _LENGTH
         following = begin + number if has_length else begin
-        if following > end or number >> 64 or depth >= MOST_DEPTH:
-            return objects + end - at, fields
+        if following > end or number >> 64:
+            objects, at = objects + end - at, end
+            continue
         at = following
-        fields += 1
-        if tag < known and (inner := layout[tag >> 3]) is not None:
+        if tag >> 3 < len(layout) and (inner := layout[tag >> 3]) is not None:
             objects += number if inner is True and has_length else 1
             if has_length and inner is not True and inner is not False:
-                more_objects, more_fields = _count(inner, data, begin, at, depth + 1, most - objects)
-                objects, fields = objects + more_objects, fields + more_fields
-    return objects, fields
+                if len(outer) + 1 < MOST_DEPTH:
+                    outer.append((layout, end))
+                    layout, at, end = inner, begin, following
+                else:
+                    objects += number
+    fields //= FIELDS_PER_OBJECT
+    yield objects if objects > fields else fields
 
 
 def _field(data: bytes, at: int) -> tuple[int, int, int]:

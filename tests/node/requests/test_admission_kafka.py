@@ -217,8 +217,9 @@ def test_clearing_such_fields_hides_no_other_fault(name) -> None:
 
 
 def test_decompression_is_limited() -> None:
-    sent = as_sent(build([NewRecord(b"k", bytes(2000), NOW)], record_pb2.COMPRESSION_ZSTD))
-    assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW, unpacked_bytes=2000)) is Reason.INVALID_BATCH
+    sent = as_sent(build([NewRecord(b"k", bytes(validation.UNPACKED_IN_LOOP_BYTES), NOW)], record_pb2.COMPRESSION_ZSTD))
+    admit_kafka(sent, topic(TopicConfig()), NOW)
+    assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW, in_loop=True)) is Reason.INVALID_BATCH
 
 
 def test_an_uncompressed_batch_is_never_believed() -> None:

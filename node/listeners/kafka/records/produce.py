@@ -2,9 +2,9 @@
 
 A request's batches are appended before `handle` returns, so that those of the next request follow them. Three cases
 take longer, and then the connection's next request waits. A batch whose records must be checked (for compaction, a
-schema, or by sampling.py) is read in a thread if it is large or the loop is busy. For transactional producers without
-KIP-890, which keep their epoch, the transaction coordinator is asked (see sequences.py). With access control, it is
-also asked once which user owns each producer id.
+schema, or by sampling.py) is read in a thread if it has many bytes, records or headers, or if the loop is busy. For
+transactional producers without KIP-890, which keep their epoch, the transaction coordinator is asked (see
+sequences.py). With access control, it is also asked once which user owns each producer id.
 
 A request with one small batch for a crowded partition is validated at once, and appended with the partition's next list
 (append_lists.py), or when its connection's next request begins. To *admit* a batch is to validate it. `new` builds a
@@ -50,7 +50,6 @@ from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.validation import (
-    UNPACKED_IN_LOOP_BYTES,
     admit_kafka,
     admit_unread_kafka,
     check_transactions,
@@ -235,11 +234,10 @@ class _DelayedProduce:
         if not is_quick_to_admit(batch.records) or heavy.left_us <= 0:  # or this loop turn has no time left
             return None
         try:
-            schemas = self._locator.schemas
-            admitted = admit_kafka(batch.records, batch.topic, self._now_ms, schemas, UNPACKED_IN_LOOP_BYTES)
+            admitted = admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, in_loop=True)
             return self._sampled(batch, *admitted)
         except PenstockError as error:
-            if error.reason is Reason.INVALID_BATCH:  # it may merely exceed UNPACKED_IN_LOOP_BYTES
+            if error.reason is Reason.INVALID_BATCH:  # it may merely exceed a limit of the loop
                 return None
             raise
         finally:

@@ -97,7 +97,9 @@ class Producer(asyncio.Transport):
 
     def send(self, value: bytes = b"v", acks: int = -1) -> "Producer":
         batch = build([NewRecord(b"k", value, wall_ms())], stamp=ProducerStamp(self.id, 0, self.sent))
-        payload = to_kafka(batch.SerializeToString(), 0).run()
+        return self.send_batch(to_kafka(batch.SerializeToString(), 0).run(), acks)
+
+    def send_batch(self, payload: bytes, acks: int = -1) -> "Producer":
         data = PartitionProduceData(0, [kafka_prefix(0, 0, len(payload)), payload])
         out = WriteBuffer()
         out += struct.pack(">hhih3s", 0, VERSION, self.sent, 3, b"app")
@@ -109,8 +111,11 @@ class Producer(asyncio.Transport):
         return self
 
     def put(self, data: bytes) -> None:
-        self._connection.get_buffer(-1)[: len(data)] = data
-        self._connection.buffer_updated(len(data))
+        while data:
+            buffer = self._connection.get_buffer(-1)
+            size = min(len(buffer), len(data))
+            buffer[:size], data = data[:size], data[size:]
+            self._connection.buffer_updated(size)
 
     def leave(self) -> None:
         self._connection.connection_lost(None)

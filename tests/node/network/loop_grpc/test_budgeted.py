@@ -6,7 +6,7 @@ import gzip
 import ssl
 import struct
 import weakref
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -46,8 +46,11 @@ class Parser:
     def __init__(self, *, is_stream: bool) -> None:
         self.is_stream = is_stream
 
-    def count(self, data: bytes) -> int:
-        return data.count(b".")
+    def count(self, data: bytes) -> Iterator[int]:
+        yield data.count(b".")
+
+    def check(self, objects: int) -> None:
+        """There is no limit."""
 
     def parse(self, data: bytes) -> bytes:
         return data
