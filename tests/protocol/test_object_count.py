@@ -36,9 +36,7 @@ def objects_in(message: Message) -> int:
 
 @given(PUBLISHES)
 def test_records_and_their_headers_count(request: PublishRequest) -> None:
-    assert counted(layout_of(PublishRequest.DESCRIPTOR), request.SerializeToString(), ENOUGH) == objects_in(
-        request
-    )
+    assert counted(layout_of(PublishRequest.DESCRIPTOR), request.SerializeToString(), ENOUGH) == objects_in(request)
 
 
 @given(st.data(), st.sampled_from([(PublishRequest, PUBLISHES), (CreateTopicRequest, CREATIONS)]))
@@ -82,3 +80,9 @@ def test_counting_pauses_after_each_slice_of_fields_at_any_depth(fields: int, pa
 def test_a_large_value_is_one_field() -> None:
     data = PublishRequest(records=[{"value": bytes(1 << 20)}]).SerializeToString()
     assert list(count_objects(layout_of(PublishRequest.DESCRIPTOR), data, ENOUGH)) == [1]
+
+
+@pytest.mark.parametrize("tag", [b"\x78", b"\xf8\x07"])
+def test_a_slice_has_fewer_fields_if_their_numbers_are_long(tag: bytes) -> None:
+    data = (tag + b"\x80" * 9 + b"\0") * SLICE_FIELDS
+    assert list(count_objects(layout_of(PublishRequest.DESCRIPTOR), data, ENOUGH)).count(None) == 5 + (len(tag) > 1)

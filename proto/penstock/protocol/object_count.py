@@ -13,7 +13,7 @@ from penstock.protocol.varints import read_varint
 FIELDS_PER_OBJECT = 16
 """This many plain fields cost as much as an object. A message may repeat a field any number of times."""
 SLICE_FIELDS = 256
-"""Counting pauses after this many fields."""
+"""Counting pauses after this many fields, or earlier if their tags and numbers are long."""
 MOST_DEPTH = 32
 _NOT_PACKED = {FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES}
 _VARINT, _LENGTH = 0, 2
@@ -50,16 +50,18 @@ def count_objects(layout: Layout, data: bytes, most: int) -> Iterator[int | None
                 break
             layout, end = outer.pop()
             continue
-        if fields == pause_at:
-            pause_at += SLICE_FIELDS
+        if fields >= pause_at:
+            pause_at = fields + SLICE_FIELDS
             yield None
         fields += 1
         try:
             tag, number, begin = data[at], data[at + 1], at + 2
             if tag > 0x7F or tag & 5:  # a long tag, or no number follows it
                 tag, number, begin = _field(data, at)
+                pause_at -= (begin - at) // 2
             elif number > 0x7F:
                 number, begin = read_varint(data, at + 1)
+                pause_at -= (begin - at) // 2
         except LookupError, OverflowError:
             objects, at = objects + end - at, end
             continue

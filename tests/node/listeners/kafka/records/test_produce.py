@@ -23,7 +23,9 @@ def batch(count: int, headers: int, compression: str = "none") -> bytes:
     """Return a payload whose records differ in size, so that each is read."""
     values, encoded = [bytes(n % 3) for n in range(count)], encode_kafka_headers([(b"", None)] * headers)
     data = encode_records(KafkaRecords(range(count), [0] * count, values, values, dict.fromkeys(range(count), encoded)))
-    header = BatchHeader(COMPRESSIONS[compression], count, 0, wall_ms(), wall_ms(), -1, -1, -1, False, False)
+    header = BatchHeader(
+        COMPRESSIONS[compression], count, 0, wall_ms(), wall_ms(), -1, -1, -1, transactional=False, control=False
+    )
     return seal_kafka(header, count - 1, compress_for_kafka(data, header.compression))
 
 
@@ -48,9 +50,12 @@ def read_on_loop(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 async def test_a_batch_with_many_records_or_headers_is_left_to_a_thread_and_keeps_its_place(
     count: int, headers: int, compression: str, read_on_loop: list[int]
 ) -> None:
-    producer = Producer(Node(cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT))
-    producer.send_batch(batch(count, headers, compression), acks=1).send_batch(batch(1, 0), acks=1)
-    await until(lambda: len(producer.answers) == 2)
+    node = Node(cleanup_policy=common_pb2.CLEANUP_POLICY_COMPACT)
+    producer = Producer(node)
+    producer.send_batch(batch(count, headers, compression)).send_batch(batch(1, 0))
+    for end in (count, count + 1):
+        await until(lambda end=end: node.end >= end)
+        await node.replicate()
     assert (producer.errors, producer.offsets) == ([ErrorCode.NONE] * 2, [0, count])
     assert len(read_on_loop) <= 1 + min(count - 1, 2 * kafka_survey.BLOCK_RECORDS)
 
@@ -58,5 +63,5 @@ async def test_a_batch_with_many_records_or_headers_is_left_to_a_thread_and_keep
 @pytest.mark.parametrize(("count", "headers"), [(10_000, 3), (1, 30_000), (5_000, 5)])
 async def test_a_batch_within_the_limits_is_appended_at_once(count: int, headers: int, read_on_loop: list[int]) -> None:
     node = Node()
-    Producer(node).send_batch(batch(count, headers), acks=1)
+    Producer(node).send_batch(batch(count, headers))
     assert (node.end, read_on_loop) == (count, list(range(count)))
