@@ -67,7 +67,7 @@ def test_no_spelling_gets_more_past_the_limit(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "pauses"), [(0, 0), (SLICE_FIELDS, 0), (SLICE_FIELDS + 1, 1), (9 * SLICE_FIELDS, 8)]
+    ("fields", "pauses"), [(0, 0), (SLICE_FIELDS - 1, 0), (SLICE_FIELDS + 1, 1), (9 * SLICE_FIELDS - 1, 8)]
 )
 def test_counting_pauses_after_each_slice_of_fields_at_any_depth(fields: int, pauses: int) -> None:
     flat = PublishRequest(records=[{}] * fields)

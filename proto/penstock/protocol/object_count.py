@@ -35,7 +35,7 @@ def layout_of(message: Any, depth: int = 0) -> Layout:
     return layout
 
 
-def count_objects(layout: Layout, data: bytes, most: int) -> Iterator[int | None]:  # noqa: C901  a call for each field is slow
+def count_objects(layout: Layout, data: bytes, most: int) -> Iterator[int | None]:  # noqa: C901, PLR0915  a call for each field is slow
     """Yield None between slices of fields, and at last how many nested messages and items of lists the message has.
 
     If it has more than `most`, the result is any number above that. Where objects cannot be counted exactly, each byte
