@@ -11,6 +11,7 @@ from penstock.node.listeners.kafka import shared_limits as shared
 from penstock.node.listeners.kafka.server import frames, listener_state
 from penstock.node.listeners.kafka.shares import membership, session
 from penstock.node.network import http_server as http
+from penstock.node.requests.validation import HEADERS_IN_LOOP, RECORDS_IN_LOOP
 from penstock.node.schemas.json.parsing import MAX_NODES
 from penstock.node.schemas.protobuf.compiler import MAX_IMPORT_DEPTH, MAX_TYPES
 from penstock.protocol import limits
@@ -28,6 +29,7 @@ PHRASES = {
         f"| {shared.FULL_RESPONSE_BYTES >> 20} MiB | larger batches wait",
         f"| {shared.MAX_RESPONSES_BYTES >> 20} MiB | the clients",
         f"fetch sessions | {shared.MAX_SESSION_PARTITIONS:,} |",
+        f"{RECORDS_IN_LOOP:,} records and {HEADERS_IN_LOOP:,} headers |",
         f"| members of a group | {limits.MAX_GROUP_MEMBERS:,} |",
         f"{membership.MAX_MEMBERS:,} at a node, which name {membership.MAX_SUBSCRIPTIONS:,} topics",
         f"fetches there | {session.MAX_SESSIONS:,},",
