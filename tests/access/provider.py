@@ -27,9 +27,9 @@ class Provider:
         self.add_key()
 
     @property
-    def settings(self) -> dict[str, str]:
+    def settings(self) -> dict[str, dict[str, str]]:
         """The settings of a node in its section `security`. The provider's users are the cluster's own."""
-        return {"jwt.keys": str(self.path), "jwt.issuer": ISSUER, "jwt.audience": AUDIENCE, "jwt.user_prefix": ""}
+        return {"jwt": {"keys": str(self.path), "issuer": ISSUER, "audience": AUDIENCE, "user_prefix": ""}}
 
     def add_key(self) -> None:
         """Sign with a new key from now on. The former ones stay in the file."""

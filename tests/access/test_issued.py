@@ -75,8 +75,8 @@ def started(folder: Path, **more: object) -> Iterator[Node]:
     root = issue(folder / "root.pem", is_ca=True)
     middle = issue(folder / "middle.pem", root, is_ca=True)
     own, provider = issue(folder / "node.pem", middle), Provider(folder / "keys.json")
-    files = {"tls.certificate": str(own.path), "tls.key": str(own.path), "tls.client_ca": str(middle.path)}
-    security = {"access_control": "on", "administrators": ["alice"], **files, **provider.settings, **more}
+    files = {"certificate": str(own.path), "key": str(own.path), "client_ca": str(middle.path)}
+    security = {"access_control": "on", "administrators": ["alice"], "tls": files, **provider.settings, **more}
     ports = free_ports(4)
     plan = make_plan(ports[:2], security=security).with_schemas(ports[3:])
     plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[2]),))

@@ -33,7 +33,8 @@ def provider(tmp_path_factory: pytest.TempPathFactory) -> Provider:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, provider: Provider) -> Iterator[DevCluster]:
     ports = free_ports(4)
-    plan = make_plan(ports[:2], security={"access_control": "on", **provider.settings, "jwt.user_prefix": "sso:"})
+    jwt = provider.settings["jwt"] | {"user_prefix": "sso:"}
+    plan = make_plan(ports[:2], security={"access_control": "on", "jwt": jwt})
     cluster = formatted(tmp_path_factory.mktemp("node"), plan.with_schemas(ports[2:3]).with_metrics(ports[3:]))
     (cluster.home / "token").write_text(name_administrator(cluster.data_dir(1), "alice", 0, None))
     with running(cluster):

@@ -37,12 +37,12 @@ def secured(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> I
     """One node with TLS, which clients without it may use too."""
     files = authority.issue("node")
     tls = {
-        "tls.certificate": str(files.certificate),
-        "tls.key": str(files.key),
-        "tls.client_ca": str(authority.path),
-        "tls.plaintext": True,
+        "certificate": str(files.certificate),
+        "key": str(files.key),
+        "client_ca": str(authority.path),
+        "plaintext": True,
     }
-    with secured_node(tmp_path_factory.mktemp("secured"), **tls) as cluster:
+    with secured_node(tmp_path_factory.mktemp("secured"), tls=tls) as cluster:
         yield cluster
 
 

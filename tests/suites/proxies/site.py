@@ -159,12 +159,8 @@ def _documented_limits() -> dict[str, int]:
 _SECURITY = {
     "access_control": "on",
     "administrators": ["admin"],
-    "tls.certificate": "node.pem",
-    "tls.key": "node-key.pem",
-    "tls.client_ca": "../tls/ca.pem",
-    "peer_tls.certificate": "peer.pem",
-    "peer_tls.key": "peer-key.pem",
-    "peer_tls.ca": "../tls/nodes-ca.pem",
+    "tls": {"certificate": "node.pem", "key": "node-key.pem", "client_ca": "../tls/ca.pem"},
+    "peer_tls": {"certificate": "peer.pem", "key": "peer-key.pem", "ca": "../tls/nodes-ca.pem"},
 }
 
 
