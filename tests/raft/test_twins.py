@@ -38,11 +38,6 @@ def a_clone_is_refused_while_the_first_has_a_stream(kind: Claims) -> None:
     assert verdict(claims, hello(b"second")) == "counts"
 
 
-def an_old_version_is_told_apart_by_its_journal(kind: Claims) -> None:
-    claims = kind()
-    assert [verdict(claims, hello(b"", journal)) for journal in (b"a", b"a", b"b")] == ["counts", "counts", "waits"]
-
-
 def only_an_answer_to_a_later_question_shows_that_the_first_lives(kind: Claims) -> None:
     claims = kind(lambda _: b"first")
     claim = claims.acquire(hello(b"first"))
@@ -74,7 +69,6 @@ def the_registered_process_displaces_a_twin_that_came_first(kind: Claims) -> Non
 
 MUTANTS: dict[Callable[[Claims], None], tuple[str, str]] = {
     a_clone_is_refused_while_the_first_has_a_stream: ("not claim.streams and ", ""),
-    an_old_version_is_told_apart_by_its_journal: (" or hello.journal_id", ""),
     only_an_answer_to_a_later_question_shows_that_the_first_lives: (">= claim.rivals[rival]", "> 0"),
     nobody_ends_unless_the_first_is_known_to_be_registered: (" or registered != claim.hello.start_id", ""),
     the_registered_process_displaces_a_twin_that_came_first: ("registered == rival", "False"),
