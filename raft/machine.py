@@ -35,6 +35,7 @@ The numbered rules are those of docs/internals/replication-rules.md.
 import itertools
 import queue
 import random
+import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -46,13 +47,15 @@ from pysyncobj import FAIL_REASON
 from pysyncobj import syncobj as library
 
 from penstock.internal.v1 import raft_pb2
-from penstock.raft import audit
+from penstock.raft import SYSTEM_INET_NTOP, audit
 from penstock.raft.errors import InvariantViolation, OutdatedJournalError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import FIRST_INDEX, NO_OP, RaftLogEntry, StoredSnapshot
 from penstock.raft.membership import VoterSet, VoterSetChange
 from penstock.raft.outbox import Message, PeerNode, RaftOutbox
 from penstock.raft.snapshot import CHUNK_BYTES, SnapshotChunk, SnapshotFrame, SnapshotReceiver, SnapshotSender
+
+socket.inet_ntop = SYSTEM_INET_NTOP
 
 MAX_COMMAND_BYTES = 1024 * 1024
 MAX_FORWARDED = 100_000  # commands forwarded by other nodes that may wait here

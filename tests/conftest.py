@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
-from penstock import _system
+from penstock import _system, raft  # noqa: F401 - raft must see `socket` before a test imports pysyncobj
 from tests.refusing import REFUSING
 
 pytest_plugins = ["tests.sharing", "tests.garbage", "tests.nodes", "tests.selection", "tests.skips"]

@@ -22,7 +22,7 @@ from penstock.client.schemas import avro, field_values, protobuf
 from penstock.client.schemas.avro_types import shown
 from penstock.client.schemas.codec import SchemaText
 from penstock.client.schemas.field_values import UNSAID, Notation, Point
-from penstock.client.schemas.json_values import PROTOBUF_BYTES, has_clock, read_json
+from penstock.client.schemas.json_values import has_clock, read_json, url_safe_base64
 
 Parse: TypeAlias = Callable[[str], str]
 """A function that returns the JSON of a cell. It raises ValueError with a text that completes "which ..."."""
@@ -202,10 +202,7 @@ def _uuid(cell: str) -> str:
 
 
 def _base64(cell: str) -> str:
-    if not PROTOBUF_BYTES.fullmatch(cell.strip()):
-        raise ValueError("is no base64")
-    # Protobuf decodes it as URL-safe, and Python 3.15 warns of the other alphabet there.
-    return encode_basestring(cell.strip().replace("+", "-").replace("/", "_"))
+    return encode_basestring(url_safe_base64(cell.strip()))
 
 
 # A time stays as it was written, so that the encoder sees what its field cannot hold.

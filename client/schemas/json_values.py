@@ -29,7 +29,7 @@ from penstock.client.schemas.field_values import UNSAID, Notation
 from penstock.protocol.schemas.avro_types import PRIMITIVES
 
 BASE64 = "$base64"
-PROTOBUF_BYTES = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
+_BASE64 = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 """Base64 in either alphabet. Protobuf's parser would leave out other characters."""
 _RECORDS = ("record", "error")
 _LARGEST = {"float": 3.4028235677973366e38, "double": math.inf}
@@ -311,10 +311,17 @@ def _protobuf_scalar(kind: str, value: Any) -> Any:
 def _protobuf_text(kind: str, text: str) -> Any:
     if kind == "timestamp":
         return field_values.protobuf_timestamp(text)
-    if kind == "bytes" and not PROTOBUF_BYTES.fullmatch("".join(text.splitlines())):
-        raise ValueError("is no base64")
+    if kind == "bytes":
+        return url_safe_base64("".join(text.splitlines()))
     number = _quoted_number(text) if kind == "long" or kind in _LARGEST else None
     return text if number is None else _protobuf_scalar(kind, number)
+
+
+def url_safe_base64(text: str) -> str:
+    """Return base64 of either alphabet in that which Protobuf's parser decodes. Raises ValueError."""
+    if not _BASE64.fullmatch(text):
+        raise ValueError("is no base64")
+    return text.replace("+", "-").replace("/", "_")
 
 
 def _quoted_number(text: str) -> int | JsonNumber | None:

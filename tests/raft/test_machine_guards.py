@@ -1,6 +1,7 @@
 """A machine stops rather than take part in a history that contradicts its own, and its limits lose no command."""
 
 import copy
+import socket
 
 import pytest
 from pysyncobj import FAIL_REASON
@@ -162,3 +163,7 @@ def test_a_follower_that_is_behind_by_more_than_the_pipeline_gets_all_in_order(m
     assert sum(len(message["entries"]) for receiver, message in leader.sent if receiver == 3) == 3
     bench.run(1.0)
     assert bench.peers[3].recorder.commands == commands
+
+
+def test_the_library_leaves_the_systems_sockets_working():
+    assert socket.inet_ntop(socket.AF_INET, bytes([127, 0, 0, 1])) == "127.0.0.1"

@@ -5,9 +5,8 @@ The choice depends only on names and urgencies, so a series stays for as long as
 
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
-from itertools import groupby
-from operator import itemgetter
-from os.path import commonprefix
+from itertools import groupby, takewhile
+from operator import eq, itemgetter
 from typing import NamedTuple
 
 from penstock.protocol.prefix_quotas import prefix_of
@@ -86,7 +85,7 @@ def _shared(names: Sequence[str], places: int) -> list[str]:
         if len(names) <= places:
             chosen += names
         elif places > 0:
-            depth = len(commonprefix((names[0], names[-1])))  # noqa: RUF071  these are no paths
+            depth = sum(takewhile(bool, map(eq, names[0], names[-1], strict=False)))  # of their common prefix
             branches = [list(branch) for _, branch in groupby(names, itemgetter(slice(depth, depth + 1)))]
             for served, branch in enumerate(sorted(branches, key=len)):
                 share = min(len(branch), -(-places // (len(branches) - served)))

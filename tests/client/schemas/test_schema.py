@@ -79,7 +79,7 @@ def test_files_are_read_as_people_save_them(tmp_path: Path) -> None:
     ("data", "message"),
     [
         (b'{"doc": "caf\xe9"}', "0xe9 in line 1, as in Latin-1: save it as UTF-8"),
-        (b"\x1f\x8b\x08\0", "is compressed with gzip"),
+        (b"\x1f\x8b\x08\0", "has zero bytes: save it as plain text"),
         (b" \n", "is empty"),
     ],
 )

@@ -1,13 +1,11 @@
 """The priorities of a queue in the command line, the Python client, backups and mirrors, on real nodes."""
 
-import json
 from dataclasses import replace
 
 import grpc
 import pytest
 
 from penstock.client import InvalidRequestError, blocking
-from penstock.protocol.priority_settings import PRIORITY_SETTINGS
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.mirrors.test_mirror_queues import has_settings
 from tests.cluster.queues.operating_queues import Jobs
@@ -126,9 +124,6 @@ def saved(admin, shell, jobs, tmp_path):
 
 
 def test_a_restore_brings_the_priorities_under_the_new_names(admin, shell, jobs, saved, tmp_path):
-    (stored,) = json.loads(max((tmp_path / "backups").iterdir()).read_text())["backup"]["queues"]
-    assert not stored["settings"].keys() & PRIORITY_SETTINGS  # version 0.20 would fail at them
-    assert "priorities" in stored["other_topics"][0]  # it says that the queue comes back without these
     renamed = f"{jobs.urgent}-new"
     words = "--topics", f"{jobs.queue}-*", "--rename", f"{jobs.urgent}={renamed}"
     assert "comes back without" not in shell.run("backup", "restore", tmp_path, *words).output

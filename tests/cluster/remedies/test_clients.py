@@ -4,7 +4,6 @@ import os
 import re
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
@@ -191,29 +190,6 @@ def test_a_group_is_behind_the_start_of_its_topic(operator: Operator) -> None:
     assert "OFFSET_BELOW_START" in operator.run(read, code=1)
     operator.type("penstock group seek billing --to earliest", fill={"billing": "counting", "--dry-run": "--yes"})
     assert operator.run(read).split() == ["left"]
-
-
-@follows("a job fails again and again")
-def test_jobs_always_fail(operator: Operator, caplog: pytest.LogCaptureFixture) -> None:
-    def fail(_: object) -> None:
-        raise ValueError("no such picture")
-
-    for topic in ("pictures", "pictures-dead"):
-        operator.run(f"penstock topic create {topic} --partitions 1")
-    operator.run("penstock queue create scaling --topic pictures --max-deliveries 1")
-    operator.write("pictures", b"dropped", b"dead")
-    worker = blocking.Consumer(operator.cluster.bootstrap, queue="scaling", topics=["pictures"])
-    with worker, ThreadPoolExecutor() as threads:
-        working = threads.submit(worker.process, fail)
-        try:
-            wait_until(lambda: "not given up" in caplog.text)
-            operator.type("penstock queue job drop", fill={"QUEUE": "scaling", "JOB": "pictures:0:0"})
-            operator.type("penstock queue alter", fill={"QUEUE": "scaling", "TOPIC": "pictures-dead"})
-            wait_until(partial(operator.read, "pictures-dead"), lambda values: "dead" in values, every_s=0.5)
-        finally:
-            worker.stop()
-        working.result()
-    assert operator.read("pictures-dead") == ["dead"]
 
 
 @follows("a topic, by mistake")

@@ -234,7 +234,7 @@ MUTANTS = [
         "lineage",
         "a lineage without an end",
         "programs take new records for those that the lost cluster had at their offsets",
-        Edit(TopicLineage, "ending_at", "range(len(ends)), ends)", "range(len(ends)), [end + 1 for end in ends])"),
+        Edit(TopicLineage, "ending_at", "range(len(ends)), ends,", "range(len(ends)), [end + 1 for end in ends],"),
         "forced switch",
         ("Lineage",),
     ),

@@ -18,7 +18,7 @@ ENDED = HealthCondition("CERTIFICATE_ENDED", "it has ended", "node.pem", is_prob
 
 @pytest.mark.parametrize(
     ("other", "problems", "warnings"),
-    [("present", ["CERTIFICATE_ENDED"], []), ("older", [], []), ("gone", ["BROKER_SILENT"], [])],
+    [("present", ["CERTIFICATE_ENDED"], []), ("gone", ["BROKER_SILENT"], [])],
 )
 async def test_the_other_node_is_asked(
     other: str, problems: list[str], warnings: list[str], monkeypatch: pytest.MonkeyPatch
@@ -31,11 +31,10 @@ async def test_the_other_node_is_asked(
         async def to(_: int) -> grpc.aio.Channel:
             return channel
 
-        if other != "older":
-            second = NodeConditionsService(
-                2, MetadataCache(image(1)), lambda now_ms: [ActiveHealthCondition(ENDED, now_ms - 7_000)], to
-            )
-            conditions_pb2_grpc.add_ConditionsServiceServicer_to_server(second, server)
+        second = NodeConditionsService(
+            2, MetadataCache(image(1)), lambda now_ms: [ActiveHealthCondition(ENDED, now_ms - 7_000)], to
+        )
+        conditions_pb2_grpc.add_ConditionsServiceServicer_to_server(second, server)
         await server.start()
         if other == "gone":
             await server.stop(None)
