@@ -29,6 +29,7 @@ from penstock.protocol.certificate import (
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.text_files import FileError, read_pem, read_text
+from penstock.protocol.tls_context import new_context
 
 # ---- The authorities that this machine trusts, as Python's module ssl finds them.
 
@@ -41,9 +42,9 @@ def system_authorities() -> bytes | None:
     if paths.capath:  # the names are hashes: c_rehash(1)
         files = sorted(Path(paths.capath).glob("[0-9a-f]*.[0-9]"))
         return b"\n".join(path.read_bytes() for path in files) or None
-    certificates: list[bytes] = ssl.create_default_context().get_ca_certs(
-        binary_form=True
-    )  # Windows has them in a store
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_default_certs()  # Windows has them in a store
+    certificates = context.get_ca_certs(binary_form=True)
     return "".join(map(ssl.DER_cert_to_PEM_cert, certificates)).encode() or None
 
 
@@ -147,7 +148,7 @@ def _load(settings: CredentialSettings) -> tuple[ssl.SSLContext, grpc.ChannelCre
         authorities = system_authorities() or certifi.contents().encode()
     else:
         authorities = latest_first(_read(settings.ca), datetime.now(UTC))
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in gRPC, an intermediate CA can be trusted by itself
     _load_authorities(context, settings.ca, authorities)

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from penstock.protocol.printable import shell_word
 from penstock.protocol.text_files import FileError, read_bytes
+from penstock.protocol.tls_context import new_context
 
 _REFUSED = (
     "ssl.cipher.suites",
@@ -73,7 +74,7 @@ def provider_context(values: Mapping[str, str]) -> ssl.SSLContext:
     for key in ("ssl.truststore.type", "ssl.keystore.type"):
         if values.get(key, "").upper() not in _STORE_TYPES:
             raise ValueError(f"{key} is not supported with this value: use PEM or PKCS12")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, whatever the truststore has is trusted
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # about encodings that Java writes, and serial numbers of old CAs

@@ -32,6 +32,7 @@ from penstock.protocol.certificate import (
 from penstock.protocol.certificate_names import is_valid_for
 from penstock.protocol.connecting import tls_reason
 from penstock.protocol.text_files import FileError, read_pem
+from penstock.protocol.tls_context import new_context
 
 # ---- certificate, key and CA, read again when their files were replaced
 #
@@ -317,7 +318,7 @@ def _optional(showing: ssl.VerifyMode) -> ssl.VerifyMode:
 
 
 def _context(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = new_context(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as for gRPC, a CA that is trusted need not be a root
     _load(context, paths, key)
@@ -327,7 +328,7 @@ def _context(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> ss
 
 def _channel_context(paths: CertificatePaths, key: bytes) -> ssl.SSLContext:
     """Return a channel's context, which trusts only the CA. The channel itself checks the server's name."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
