@@ -21,6 +21,11 @@ def spawn_now[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     return asyncio.Task(work, loop=asyncio.get_running_loop(), eager_start=True)
 
 
+async def one_turn() -> None:
+    """Yield to the event loop once."""
+    await asyncio.sleep(0)
+
+
 async def let_loop_run() -> None:
     """Yield to the event loop several times. Call it from code that repeatedly blocks the loop for milliseconds.
 

@@ -7,8 +7,9 @@ A *fault* is an error that a new call would probably meet again, unlike a lost c
 
 The stream has one task. Requests (assign, unassign, credit) that arrive while a write is in progress are sent together
 after it. When the stream breaks, all cursors are assigned again, from their fetch offsets. The broker gets
-`window_bytes` of credit when the stream opens. Bytes that the application has taken go back as credit in steps of a
-quarter of that. This is the client's only caller of Consume: consumers, backups and mirrors read through it.
+`window_bytes` of credit when the stream opens, less the bytes of former calls that still wait. Bytes that the
+application has taken go back as credit in steps of a quarter of that. This is the client's only caller of Consume:
+consumers, backups and mirrors read through it.
 """
 
 import asyncio
@@ -82,11 +83,11 @@ class ConsumeStreamListener(Protocol[C_contra]):
 class _ConsumeCall:
     """The state of one gRPC call, named `session` below.
 
-    Batches refer to it, so that their credit goes back only to the call that they came by.
+    Batches refer to it, so that their credit goes back only to the stream that they came by.
     """
 
-    def __init__(self, call: Any) -> None:
-        self.call = call
+    def __init__(self, call: Any, stream: object) -> None:
+        self.call, self.stream = call, stream
         self.credit_bytes = 0
         """Credit that is yet to be sent to the broker."""
         self.received = False
@@ -114,6 +115,8 @@ class LeaderConsumeStream(Generic[C]):
         self._reader = reader
         self._start = start
         self._window_bytes = window_bytes
+        self._held_bytes = 0
+        """The bytes that have arrived, by any call, and were not given back."""
         self._clock = clock
         self._last_id = 0
         self._ids: dict[C, int] = {}
@@ -126,6 +129,11 @@ class LeaderConsumeStream(Generic[C]):
         self._wake = asyncio.Event()
         """Set when there may be work. It is cleared before the fields above are examined. They hold the work, and keep
         it for the next call if a write has failed."""
+
+    @property
+    def is_opening(self) -> bool:
+        """Whether partitions wait for a call."""
+        return self._session is None and bool(self._to_assign)
 
     def assign(self, cursor: C) -> None:
         """Read this partition from its fetch offset on. Batches of an earlier assignment are dropped from now on."""
@@ -143,8 +151,12 @@ class LeaderConsumeStream(Generic[C]):
 
     def give_back(self, source: object, size: int) -> None:
         """Return the credit of `size` bytes that came from `source` and were taken by the application."""
-        session = self._session
-        if session is None or session is not source:
+        if isinstance(source, _ConsumeCall) and source.stream is self:
+            self._held_bytes -= size
+            self._grant(size)
+
+    def _grant(self, size: int) -> None:
+        if (session := self._session) is None:
             return
         session.credit_bytes += size
         if session.credit_bytes >= self._window_bytes // 4:
@@ -153,7 +165,7 @@ class LeaderConsumeStream(Generic[C]):
     def resize(self, window_bytes: int) -> None:
         """Change the window. A smaller one holds back the credit that returns next."""
         growth, self._window_bytes = window_bytes - self._window_bytes, window_bytes
-        self.give_back(self._session, growth)
+        self._grant(growth)
 
     async def run(self, connections: BrokerConnectionPool, rng: random.Random) -> None:
         """Serve until cancelled."""
@@ -168,7 +180,7 @@ class LeaderConsumeStream(Generic[C]):
             except UnavailableError as error:
                 self.last_break = error.message
             else:
-                session = _ConsumeCall(_open_call(connection.channel, self._parse))
+                session = _ConsumeCall(_open_call(connection.channel, self._parse), self)
                 affected_cursors = await self._serve(session)
                 fault = self._effective_fault(session)
                 if session.received and fault is None:
@@ -186,7 +198,7 @@ class LeaderConsumeStream(Generic[C]):
 
     async def _serve(self, session: _ConsumeCall) -> list[C]:
         """Write and read until one of the two ends. Return the cursors for `ConsumeStreamListener.broken`."""
-        self._session, session.credit_bytes = session, self._window_bytes
+        self._session, session.credit_bytes = session, self._window_bytes - self._held_bytes
         self.last_break = "the broker has closed it"
         for cursor in list(self._ids):
             self.assign(cursor)
@@ -215,8 +227,8 @@ class LeaderConsumeStream(Generic[C]):
         if self._last_fault is not None and hides_status(self._last_fault):
             await self._clock.sleep_ms(LISTEN_MS)
         await session.call.write(pb.ConsumeRequest(start=self._start))
-        credit = pb.ConsumeCredit(records=RECORDS_CREDIT, bytes=session.credit_bytes)
-        session.credit_bytes = 0
+        credit = pb.ConsumeCredit(records=RECORDS_CREDIT, bytes=max(0, session.credit_bytes))
+        session.credit_bytes -= credit.bytes
         await session.call.write(pb.ConsumeRequest(credit=credit))
         while True:
             self._wake.clear()
@@ -268,11 +280,12 @@ class LeaderConsumeStream(Generic[C]):
     def _take(self, session: _ConsumeCall, consumed: pb.ConsumedPartition) -> None:
         cursor = self._cursors.get(consumed.assignment_id)
         if cursor is None:
-            self.give_back(session, credit_of(consumed.batches))  # the assignment has ended: drop its batches
+            self._grant(credit_of(consumed.batches))  # the assignment has ended: drop its batches
         elif consumed.HasField("error"):
             self._forget(cursor)
             self._reader.failed(cursor, error_of(consumed.error), consumed)
         else:
+            self._held_bytes += credit_of(consumed.batches)
             self._reader.received(cursor, consumed, session)
 
     def _forget(self, cursor: C) -> int | None:

@@ -109,6 +109,11 @@ class ConsumerFetcher:
             self._changed.clear()
             await self._changed.wait()
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether a stream is being opened."""
+        return any(stream.is_opening for stream in self._streams.values())
+
     def wake(self) -> None:
         """Make `wait` check its condition again."""
         self._changed.set()

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from penstock.client.checks import not_open
+from penstock.client.consumer.catch_up import ConsumerCatchUp
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.decoding_cursor import DeserializingCursor
 from penstock.client.consumer.fetched import FetchedBatch
@@ -25,7 +26,11 @@ class RecordPoller:
     """The part of a consumer that hands fetched records to the application. Used from one event loop."""
 
     def __init__(
-        self, fetcher: ConsumerFetcher, group: ConsumerGroupReader | None, check_reader: Callable[[], None]
+        self,
+        fetcher: ConsumerFetcher,
+        group: ConsumerGroupReader | None,
+        check_reader: Callable[[], None],
+        catch_up: ConsumerCatchUp,
     ) -> None:
         """`check_reader` raises an error if the caller may not poll now."""
         self.tells_changes = True
@@ -33,6 +38,7 @@ class RecordPoller:
         self._fetcher = fetcher
         self._group = group
         self._check_reader = check_reader
+        self._catch_up = catch_up
         self._turn: deque[PartitionCursor] = deque()
         self._offsets_of_turn = range(0)
         self._hands_out = True
@@ -130,7 +136,7 @@ class RecordPoller:
     async def _wait_for_data(self, timeout_s: float | None) -> bool:
         self._check_open()
         self._check_reader()
-        await asyncio.sleep(0)  # let the streams read, even if the application never waits
+        await self._catch_up.turn()  # let the streams read, even if the application never waits
         self._check_open()
         if self._group is not None:
             return await self._wait_in_group(self._group, timeout_s)

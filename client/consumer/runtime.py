@@ -12,6 +12,7 @@ from typing import Literal, NamedTuple
 
 from penstock.client.checks import invalid, not_open, one_of
 from penstock.client.consumer import seen_notes
+from penstock.client.consumer.catch_up import ConsumerCatchUp
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.decoding_cursor import DeserializingCursor
 from penstock.client.consumer.fetcher import ConsumerFetcher
@@ -159,7 +160,10 @@ class ConsumerRuntime:
             self.fetcher.record_class = record_class_of(group.group)
             self.group = ConsumerGroupReader(group, config, dependencies, self.session, self.fetcher)
         self.queue = None if queue is None else QueueReader(queue, config, self.session, self.decoding)
-        self.polling = RecordPoller(self.fetcher, self.group, check_reader)
+        self.catch_up = ConsumerCatchUp(self._is_behind)
+        if self.queue is not None:
+            self.queue.turn = self.catch_up.turn
+        self.polling = RecordPoller(self.fetcher, self.group, check_reader, self.catch_up)
         self.on_seek: Callable[[TopicPartition, int], int] = lambda _, offset: offset
         """Is told of each seek before it takes effect, and returns the offset at which reading goes on."""
         self._added: NewPartitionWatcher | None = None
@@ -185,6 +189,7 @@ class ConsumerRuntime:
 
     async def close(self, *, leave: bool) -> None:
         """End all tasks. With `leave` the member leaves its group."""
+        self.catch_up.close()
         try:
             if self.group is not None:
                 await self.group.depart(leave=leave)
@@ -196,6 +201,10 @@ class ConsumerRuntime:
                 await self.decoding.close()
             await self.fetcher.close()
             await self.session.close()
+
+    def _is_behind(self) -> bool:
+        parts = (self.session.connections, self.fetcher, self.group, self.queue)
+        return any(part is not None and part.is_behind for part in parts)
 
     @property
     def is_open(self) -> bool:

@@ -155,6 +155,7 @@ class StoredBatchStream:
         for cursor in self.cursors.values():
             self._stream.unassign(cursor)
             if cursor.batches or cursor.error is None:
+                self._stream.give_back(self._source, sum(size for _, size in cursor.batches))
                 cursor.batches.clear()
                 cursor.error = fault or UnavailableError(Reason.NOT_SERVING, text)
                 self._mark_ready(cursor)

@@ -6,6 +6,7 @@ credentials that a program has made with it, and its resolvers other than the sy
 
 import _thread
 import asyncio
+import contextlib
 import encodings.idna  # noqa: F401 - host names need it, and nothing is imported later: see `lazy`
 import os
 import re
@@ -23,19 +24,22 @@ from penstock.client import clock, green
 from penstock.client.checks import invalid
 from penstock.client.network import forks
 from penstock.client.network.http_proxy import DIRECT, HttpProxy, open_tunnel, proxy_for
+from penstock.client.network.loop_watch import LoopWatch
 from penstock.client.security.credentials import FileCredentials
 from penstock.client.tasks import end_tasks, let_loop_run
 from penstock.protocol.address import Address, grpc_target
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.http2.library import client_sessions
 from penstock.protocol.loop_grpc.calls import ClientCall, Codec
-from penstock.protocol.loop_grpc.channel import ClientConnection, ConnectError, LoopChannel
+from penstock.protocol.loop_grpc.channel import LATE_S, ClientConnection, ConnectError, LoopChannel
 from penstock.protocol.loop_grpc.dialing import ResolvedAddress
 from penstock.protocol.loop_grpc.headers import Code
 
 type ChannelOptions = Sequence[tuple[str, int | str]]
 CLIENT_ID = "grpc.primary_user_agent"
 """The option whose value begins the user agent."""
+CONNECTING_WATCH_S = 0.1
+"""While a connection is made, at most this much of a block of the event loop counts against its timeouts."""
 _SYSTEM_RESOLVER = re.compile(r"^(?:dns:///|(?:dns|ipv[46]):(?![0-9]*$|/))")
 
 client_sessions()  # imports the library for HTTP/2 now, and not during a send
@@ -145,6 +149,16 @@ class ClientChannel(LoopChannel):
 
         login = b"\nauthorization\0Bearer " + token.encode() if token else b""
         return super()._call(block + login, codec, prepare_to_repeat, **options)
+
+    async def _attempt(self, connect_s: float) -> ClientConnection:
+        """Try again at once if the program has blocked the loop during a failed attempt: either end may time out."""
+        while True:
+            with contextlib.closing(LoopWatch(CONNECTING_WATCH_S)) as watch:
+                try:
+                    return await super()._attempt(connect_s)
+                except ConnectError:
+                    if watch.blocked_s < LATE_S:
+                        raise
 
     async def _resolve(self) -> list[ResolvedAddress]:
         if self._pid != os.getpid():

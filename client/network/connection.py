@@ -5,6 +5,7 @@ certainly has no effect. A write that fails later has an unknown outcome.
 """
 
 import asyncio
+import contextlib
 import logging
 import math
 import os
@@ -25,7 +26,7 @@ from penstock.client.network.advertised import (
     outage,
     unreachable,
 )
-from penstock.client.network.channels import CLIENT_ID, BlockingChannel, ChannelOptions
+from penstock.client.network.channels import CLIENT_ID, CONNECTING_WATCH_S, BlockingChannel, ChannelOptions
 from penstock.client.network.connection_errors import (
     ConnectionPath,
     refused,
@@ -36,6 +37,7 @@ from penstock.client.network.dependencies import Dial
 from penstock.client.network.failures import error_of_call
 from penstock.client.network.heartbeat_thread import HeartbeatChannel
 from penstock.client.network.http_proxy import DIRECT, is_local, proxy_for
+from penstock.client.network.loop_watch import LATE_S, LoopWatch
 from penstock.client.security.credentials import renewed
 from penstock.client.security.failures import was_closed
 from penstock.client.security.probe import uses_tls
@@ -148,13 +150,14 @@ class BrokerConnection:
         state = self.channel.get_state(try_to_connect=True)
         if state is grpc.ChannelConnectivity.READY:
             return
-        try:
-            async with asyncio.timeout(REPLACEMENT_CONNECT_S if self.is_in_doubt else CONNECT_TIMEOUT_MS / 1000):
-                while state in _CONNECTING:
-                    await self.channel.wait_for_state_change(state)
-                    state = self.channel.get_state(try_to_connect=True)
-        except TimeoutError:
-            pass
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + (REPLACEMENT_CONNECT_S if self.is_in_doubt else CONNECT_TIMEOUT_MS / 1000)
+        with contextlib.closing(LoopWatch(CONNECTING_WATCH_S)) as watch:  # blocked time does not count
+            while state in _CONNECTING and (left_s := until_s + watch.blocked_s - loop.time()) > LATE_S:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(left_s):
+                        await self.channel.wait_for_state_change(state)
+                state = self.channel.get_state(try_to_connect=True)
         if state is not grpc.ChannelConnectivity.READY:
             raise unconnected(self.address, self.way.proxy, "")
 
@@ -261,6 +264,14 @@ class BrokerConnectionPool:
         """Whether the client has never reached anybody at this address, and gRPC is still trying in vain."""
         connection = self._open.get(address)
         return connection is not None and not connection.was_reached and connection.channel.get_state() in _IN_VAIN
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether a connection is being made, or may have ended while the event loop was blocked."""
+        return any(
+            one.addressed.is_behind or one.channel.get_state() is grpc.ChannelConnectivity.CONNECTING
+            for one in self._open.values()
+        )
 
     def have_all_failed(self) -> bool:
         """Whether the client has tried to connect, and the last attempt at each address has failed."""

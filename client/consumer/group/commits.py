@@ -103,6 +103,11 @@ class OffsetCommitter:
         self._queue.add_commit(offsets, on_settled, transaction)
         self._has_work.set()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether some commits are not settled yet."""
+        return bool(self._queue)
+
     def check_room(self) -> None:
         """Raise BufferFullError if too many commits wait already."""
         self._queue.check_room()

@@ -256,6 +256,11 @@ class ConsumerGroupReader:
         """Whether there are changes that the application has not been told."""
         return self.rebalances.is_pending
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether the member is joining, or has a commit under way."""
+        return self._core.phase in (MembershipPhase.AWAY, MembershipPhase.JOINING) or self._commits.is_busy
+
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
         """A context during which the application counts as waiting for records."""
@@ -428,7 +433,8 @@ class ConsumerGroupReader:
         if self._watchdog is None:
             return
         core = self._core
-        address = self._stream.address if core.phase is MembershipPhase.MEMBER else ""
+        # The membership outlives a stream, and the next block may begin before another one is open.
+        address = self._stream.address if core.wants_stream and core.generation > 0 else ""
         request = pb.HeartbeatRequest(
             group_id=core.config.group, member_id=core.member_id, generation=core.generation, polls=core.polls
         )

@@ -22,7 +22,7 @@ import contextlib
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextvars import Context
 from enum import Enum, IntEnum, auto
 from functools import partial
@@ -35,7 +35,7 @@ from penstock.client.consumer.processing.core import ProcessingCounters, Process
 from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
 from penstock.client.consumer.processing.policies import HandlerError
 from penstock.client.records import Record
-from penstock.client.tasks import cancelled_afterwards, end_tasks, spawn
+from penstock.client.tasks import cancelled_afterwards, end_tasks, one_turn, spawn
 from penstock.protocol.errors import PenstockError
 
 MAX_CHAINED_ERRORS = 100
@@ -114,6 +114,8 @@ class HandlerRun(ABC, Generic[A]):
         self.counters = ProcessingCounters()
         self.finished = asyncio.Event()
         """Is set by the RecordProcessor after the run has ended."""
+        self.turn: Callable[[], Awaitable[None]] = one_turn
+        """Yields to the event loop between handlers."""
         self._config = config
         self._calls = calls
         self._now_ms = now_ms
@@ -235,7 +237,7 @@ class HandlerRun(ABC, Generic[A]):
                 await self._forget_cancellations(task)
             turn_began_ms = self._turn_began_ms
             if self._now_ms() - turn_began_ms >= self._turn_ms:
-                await asyncio.sleep(0)
+                await self.turn()
                 if self._turn_began_ms == turn_began_ms:  # the first worker of this turn of the loop
                     self._turn_began_ms = self._now_ms()
 

@@ -33,7 +33,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.producer import Producer
 from penstock.client.records import CommitPoint, Record, TopicPartition
-from penstock.client.tasks import call_on
+from penstock.client.tasks import call_on, one_turn
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.reasons import Reason
 
@@ -64,6 +64,8 @@ class RecordProcessorDependencies(NamedTuple):
     """Returns the queue reader, if the consumer is a worker of a queue."""
     finished: FinishedRecords | None = None
     """Without it, a run repeats the records that the last one has finished beyond its commit positions."""
+    turn: Callable[[], Awaitable[None]] = one_turn
+    """Yields to the event loop between handlers."""
 
 
 class RecordProcessor:
@@ -110,6 +112,7 @@ class RecordProcessor:
         else:
             make_calls = partial(self._make_invoker, handler, config, queue.config.queue)
             run = JobProcessingLoop(queue, config, make_calls, decode, dependencies.rng)
+        run.turn = self._dependencies.turn
         caller, between, self._between = self.calling_thread or asyncio.current_task(), self._between, None
         if self.must_stop or (between is not None and between.count_for(caller)):
             self.must_stop = True
@@ -340,8 +343,11 @@ def processor_of(
     def queue() -> QueueReader | None:
         return None if reading().queue is None else reading().in_queue()
 
+    async def turn() -> None:
+        await reading().catch_up.turn()
+
     finished = ConsumerFinishedRecords(reading)
     dependencies = RecordProcessorDependencies(
-        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing, queue, finished
+        lambda: reading().dependencies, make_producer, check_topic, topic_id, decode, tracing, queue, finished, turn
     )
     return RecordProcessor(ConsumerRecordSource(reading, poll, commit, group), dependencies)

@@ -18,7 +18,7 @@ import contextlib
 import logging
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
@@ -50,7 +50,7 @@ from penstock.client.errors import (
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Record
 from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
-from penstock.client.tasks import call_on, end_tasks, spawn
+from penstock.client.tasks import call_on, end_tasks, one_turn, spawn
 from penstock.protocol import limits
 from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
@@ -121,6 +121,8 @@ class QueueReader:
         self._polls_batches = True
         """The program may do the jobs of several polls together."""
         self.now_ms = session.clock.monotonic_ms
+        self.turn: Callable[[], Awaitable[None]] = one_turn
+        """Yields to the event loop between polls."""
         self.wording = Wording()
         self.has_dead_letter_topic = False
         """According to the last Take. It is False only while a node of 0.21 may drop the jobs that are given up."""
@@ -308,6 +310,12 @@ class QueueReader:
         self.plan()
 
     @property
+    def is_behind(self) -> bool:
+        """Whether a call is under way that does not wait for jobs, or one that has failed is to be repeated."""
+        is_taking = self._taking is not None and not self._take_waits
+        return is_taking or self._settling is not None or self.now_ms() < self._resume_ms
+
+    @property
     def is_fit(self) -> bool:
         """Whether the queue is known to have what is needed."""
         return self._fitted == self._needs
@@ -346,7 +354,7 @@ class QueueReader:
         return jobs[0]
 
     async def _poll(self, poll: _Poll, max_count: int | None) -> list[Record[Any, Any]]:
-        await asyncio.sleep(0)  # let calls go on, even if the application never waits
+        await self.turn()  # let calls go on, even if the application never waits
         while True:
             self._check_reader()
             if self._error is not None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 from dataclasses import replace
 from functools import partial
 
@@ -9,7 +10,10 @@ import psutil
 import pytest
 
 from penstock.client import Admin, Consumer, Producer
+from penstock.client.consumer import catch_up
 from penstock.client.network.channels import dial, dial_with_grpcio
+from penstock.client.network.connection import BrokerConnectionPool
+from penstock.protocol.loop_grpc import dialing
 from tests.client.test_hosts import run
 from tests.cluster.conftest import CALM
 from tests.cluster.groups.group_consuming import Heard, new_group, read, topic
@@ -68,6 +72,63 @@ async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_noth
             assert [(one.offset, one.deliveries) for one in jobs] == [(offset, 1) for offset in range(4)]
             worker.done(jobs)
             await worker.commit()
+
+
+@pytest.fixture
+async def block(monkeypatch):
+    """A function after which the event loop is as after a block of 8 s, in which it has lost its connections."""
+    loop, others = asyncio.get_running_loop(), set(dialing.sockets)
+    monkeypatch.setattr(catch_up, "SHARE", 60)
+    monkeypatch.setattr(catch_up, "MOST_WAIT_MS", 60_000)
+
+    def block():
+        for one in set(dialing.sockets) - others:
+            with contextlib.suppress(OSError):
+                one.shutdown(socket.SHUT_RDWR)
+        monkeypatch.setattr(loop, "time", lambda before=loop.time: before() + 8)
+
+    return block
+
+
+@pytest.mark.parametrize("way", ["iterating", "process"])
+async def test_a_member_that_blocks_for_each_record_joins_and_commits_between_them(impatient, block, monkeypatch, way):
+    monkeypatch.setattr(
+        "penstock.client.consumer.group.reader.ASK_INTERVAL_MS", 0
+    )  # `block` moves only the loop's time
+    monkeypatch.setattr("penstock.client.consumer.processing.run.TURN_MS", 0)
+    name, seen = await topic(impatient.bootstrap, 1, records=4), []
+    async with Consumer(impatient.bootstrap, group=new_group(), topics=name) as member:
+        group = member._runtime.group
+        committed, note = [0], group.committed
+        group.committed = lambda offsets: (note(offsets), committed.extend(one.offset for one in offsets.values()))
+
+        async def handle(record):
+            seen.append((record.offset, member.group_member.joined, committed[-1]))
+            if record.offset == 3:
+                member.stop()
+            else:
+                block()
+
+        if way == "process":
+            await member.process(handle, concurrency=1)
+        else:
+            for _ in range(4):
+                await handle(await anext(member))
+    assert [(offset, joined) for offset, joined, _ in seen] == [(offset, True) for offset in range(4)]
+    assert seen[-1][2] >= 2
+
+
+async def test_a_block_does_not_count_against_the_time_for_connecting(impatient, block):
+    pool, before = BrokerConnectionPool(None, dial), set(dialing.sockets)
+    pool._was_reached = True
+    try:
+        connecting = asyncio.create_task(pool.ready(impatient.bootstrap))
+        while not set(dialing.sockets) - before:  # noqa: ASYNC110 - stops in the first turn with a socket
+            await asyncio.sleep(0)
+        block()
+        assert (await connecting).is_connected
+    finally:
+        await pool.close()
 
 
 @pytest.fixture(scope="module")

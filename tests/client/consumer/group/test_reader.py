@@ -92,6 +92,20 @@ async def test_the_threads_heartbeats_go_where_the_stream_leads_whatever_other_c
     assert [beat.address for beat in watchdog.beats] == ["node-1:9000"]
 
 
+async def test_the_threads_heartbeats_go_on_while_the_member_is_between_streams(reader):
+    core, reader._stream.address = reader._core, "node-1:9000"
+    for step in (
+        core.open,
+        lambda now_ms: core.received(joined(), now_ms),
+        lambda now_ms: core.ended(None, now_ms),
+        core.open,
+        lambda _: core.leave("closed", returning=False),
+    ):
+        step(reader.now_ms())
+        reader._beat(reader.now_ms())
+    assert [beat.address for beat in reader._watchdog.beats] == ["", *["node-1:9000"] * 3, ""]
+
+
 async def test_who_asks_again_at_once_does_not_wait_for_ever_on_the_stream_on_which_it_has_left(
     reader: ConsumerGroupReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
