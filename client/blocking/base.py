@@ -7,7 +7,6 @@ Invariant: a deferred start and a close exclude each other, by the lock `_starti
 """
 
 import os
-import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context, copy_context
@@ -16,7 +15,12 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from penstock.client import log_relay
-from penstock.client.blocking.loop_thread import EventLoopThread, guard_before_locks, refuse_reentry
+from penstock.client.blocking.loop_thread import (
+    EventLoopThread,
+    SignalSafeCondition,
+    guard_before_locks,
+    refuse_reentry,
+)
 from penstock.client.checks import not_open
 from penstock.client.errors import ClientClosedError
 from penstock.client.network.forks import in_child, keep, made_elsewhere, notice
@@ -36,7 +40,7 @@ class BlockingClient:
         """The coroutine function that opens the client at its first call, or None if the client is not open."""
         self._opened_in = Context()
         """The context of `open`. The client starts in it, and not in that of the job that makes the first call."""
-        self._starting = threading.RLock()
+        self._starting = SignalSafeCondition()
         self._parent_pid: int | None = None
         """The id of the parent process, if this client cannot start again after the fork."""
 
@@ -71,15 +75,23 @@ class BlockingClient:
             if self._thread is not None or (opening := self._opening) is None:
                 return
             self._check_settings()
-            thread = EventLoopThread.acquire()
-            context = self._opened_in.copy()  # one that is in use at a fork can never be entered in the child
-            thread.call_soon(partial(_run_at_once, opening), context)  # before the client's other calls
-            with log_relay.diverted():  # a handler may use this client
-                self._started_on(thread)
-            self._thread = thread
+            thread, due = EventLoopThread.acquire(), [opening]
+            try:
+                self._begin_on(thread, due)
+            except BaseException:  # a signal handler has raised. The next call must not open the client a second time
+                self._begin_on(thread, due)
+                raise
+
+    def _begin_on(self, thread: EventLoopThread, due: list[Callable[[], Coroutine[Any, Any, None]]]) -> None:
+        """Start the client. A repetition does only what is missing."""
+        context = self._opened_in.copy()  # one that is in use at a fork can never be entered in the child
+        thread.call_soon(partial(_run_at_once, due), context)  # before the client's other calls
+        with log_relay.diverted():  # a handler may use this client
+            self._started_on(thread)
+        self._thread = thread
 
     def _started_on(self, thread: EventLoopThread) -> None:
-        """Called in the application's thread when the client has started."""
+        """Called in the application's thread when the client has started, and again if that call is interrupted."""
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
@@ -107,7 +119,7 @@ class BlockingClient:
         if self._thread is not None and self._opening is None:
             self._parent_pid = pid
         self._thread = None
-        self._starting = threading.RLock()  # a thread of the parent may have held the lock
+        self._starting = SignalSafeCondition()  # a thread of the parent may have held the lock
 
     def _share(self, other: "BlockingClient") -> None:
         """Run on another client's thread until `_release`, even if that client is closed meanwhile."""
@@ -162,10 +174,11 @@ def _after_fork_in_child() -> None:
 in_child(_after_fork_in_child)
 
 
-def _run_at_once(opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a coroutine that waits for nothing, on the loop."""
-    with suppress(StopIteration):
-        opening().send(None)
+def _run_at_once(due: list[Callable[[], Coroutine[Any, Any, None]]]) -> None:
+    """Take out and run coroutines that wait for nothing, on the loop."""
+    while due:
+        with suppress(StopIteration):
+            due.pop()().send(None)
 
 
 async def soon(act: Callable[[], T]) -> T:
