@@ -3,10 +3,10 @@
 import asyncio
 import contextlib
 import socket
+import sys
 from dataclasses import replace
 from functools import partial
 
-import psutil
 import pytest
 
 from penstock.client import Admin, Consumer, Producer
@@ -42,9 +42,16 @@ def dial_with(library, *arguments):
 
 
 def connections():
-    return {one.laddr for one in psutil.Process().net_connections() if one.status == psutil.CONN_ESTABLISHED}
+    """Return the clients' established sockets. psutil needs socket.inet_ntop, which importing pysyncobj breaks."""
+    established = set()
+    for one in list(dialing.sockets):
+        with contextlib.suppress(OSError):
+            if one.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\1":
+                established.add(one)
+    return established
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads TCP_INFO")
 @pytest.mark.parametrize("library", OF_LOOP_CHANNELS)
 async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_nothing(impatient, library):
     boot, heard, others = impatient.bootstrap, Heard(), connections()
@@ -61,6 +68,7 @@ async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_noth
             job = await anext(worker)
             assert (await read(member, 1))[0].offset == 0
             before, events, own = member.group_member, list(heard.events), connections() - others
+            assert own
             wait_until(lambda: not own & connections())
             # Both would have an unknown outcome if they were written to the connections that are closed.
             sending, creating = producer.send_and_wait(name, b"3"), admin.create_topic(new_name("topic"))
