@@ -125,6 +125,8 @@ class ConsumerGroupReader:
             self._watchdog = dependencies.watchdog(session.clock, session.connections.dial_blocking)
         self._times_given_up = exits.times_given_up()
         """Its value at the last regular commit."""
+        self._has_last_commit = False
+        """Whether closing has made its commit. A regular one behind it would race with leaving."""
         session.connections.cluster.on_gone.append(self._start_afresh)
 
     def start(self) -> None:
@@ -157,6 +159,7 @@ class ConsumerGroupReader:
             # An automatic commit has the processed offsets. Otherwise only start positions without a commit are due.
             is_automatic = self.rebalances.auto_commit and await self.are_outputs_delivered()
             points = positions.asked_past() if is_automatic else positions.unsettled()
+            self._has_last_commit = True
             log_failures(await self._commits.commit(points))  # earlier commits are settled before this one
 
     async def are_outputs_delivered(self) -> bool:
@@ -449,7 +452,7 @@ class ConsumerGroupReader:
                 log_failures(await self._commits.commit(points))
 
     def _due_points(self) -> dict[TopicPartition, CommitPoint]:
-        return self.positions.asked_past() if self.rebalances.auto_commit else {}
+        return self.positions.asked_past() if self.rebalances.auto_commit and not self._has_last_commit else {}
 
     async def _points_with_outputs(self) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets that are due, once the producers of this process have delivered what they have now.

@@ -126,6 +126,18 @@ async def test_a_member_that_blocks_for_each_record_joins_and_commits_between_th
     assert seen[-1][2] >= 2
 
 
+async def test_no_regular_commit_follows_the_last_one(impatient, block):
+    """It is due after a block, and would be refused with a warning, because the member has left."""
+    name = await topic(impatient.bootstrap, 1, records=2)
+    async with Consumer(impatient.bootstrap, group=new_group(), topics=name) as member:
+        await anext(member)
+        await anext(member)
+        commits = member._runtime.group._commits
+        before = commits.added
+        block()
+    assert commits.added == before + 1
+
+
 async def test_a_block_does_not_count_against_the_time_for_connecting(impatient, block):
     pool, before = BrokerConnectionPool(None, dial), set(dialing.sockets)
     pool._was_reached = True
