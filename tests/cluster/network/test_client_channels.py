@@ -2,14 +2,18 @@
 
 import asyncio
 import contextlib
+import socket
+import sys
 from dataclasses import replace
 from functools import partial
 
-import psutil
 import pytest
 
 from penstock.client import Admin, Consumer, Producer
+from penstock.client.consumer import catch_up
 from penstock.client.network.channels import dial, dial_with_grpcio
+from penstock.client.network.connection import BrokerConnectionPool
+from penstock.protocol.loop_grpc import dialing
 from tests.client.test_hosts import run
 from tests.cluster.conftest import CALM
 from tests.cluster.groups.group_consuming import Heard, new_group, read, topic
@@ -38,9 +42,16 @@ def dial_with(library, *arguments):
 
 
 def connections():
-    return {one.laddr for one in psutil.Process().net_connections() if one.status == psutil.CONN_ESTABLISHED}
+    """Return the clients' established sockets. psutil needs socket.inet_ntop, which importing pysyncobj breaks."""
+    established = set()
+    for one in list(dialing.sockets):
+        with contextlib.suppress(OSError):
+            if one.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\1":
+                established.add(one)
+    return established
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads TCP_INFO")
 @pytest.mark.parametrize("library", OF_LOOP_CHANNELS)
 async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_nothing(impatient, library):
     boot, heard, others = impatient.bootstrap, Heard(), connections()
@@ -57,6 +68,7 @@ async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_noth
             job = await anext(worker)
             assert (await read(member, 1))[0].offset == 0
             before, events, own = member.group_member, list(heard.events), connections() - others
+            assert own
             wait_until(lambda: not own & connections())
             # Both would have an unknown outcome if they were written to the connections that are closed.
             sending, creating = producer.send_and_wait(name, b"3"), admin.create_topic(new_name("topic"))
@@ -68,6 +80,75 @@ async def test_a_loop_that_blocks_until_the_nodes_drop_it_loses_and_doubles_noth
             assert [(one.offset, one.deliveries) for one in jobs] == [(offset, 1) for offset in range(4)]
             worker.done(jobs)
             await worker.commit()
+
+
+@pytest.fixture
+async def block(monkeypatch):
+    """A function after which the event loop is as after a block of 8 s, in which it has lost its connections."""
+    loop, others = asyncio.get_running_loop(), set(dialing.sockets)
+    monkeypatch.setattr(catch_up, "SHARE", 60)
+    monkeypatch.setattr(catch_up, "MOST_WAIT_MS", 60_000)
+
+    def block():
+        for one in set(dialing.sockets) - others:
+            with contextlib.suppress(OSError):
+                one.shutdown(socket.SHUT_RDWR)
+        monkeypatch.setattr(loop, "time", lambda before=loop.time: before() + 8)
+
+    return block
+
+
+@pytest.mark.parametrize("way", ["iterating", "process"])
+async def test_a_member_that_blocks_for_each_record_joins_and_commits_between_them(impatient, block, monkeypatch, way):
+    monkeypatch.setattr(
+        "penstock.client.consumer.group.reader.ASK_INTERVAL_MS", 0
+    )  # `block` moves only the loop's time
+    monkeypatch.setattr("penstock.client.consumer.processing.run.TURN_MS", 0)
+    name, seen = await topic(impatient.bootstrap, 1, records=4), []
+    async with Consumer(impatient.bootstrap, group=new_group(), topics=name) as member:
+        group = member._runtime.group
+        committed, note = [0], group.committed
+        group.committed = lambda offsets: (note(offsets), committed.extend(one.offset for one in offsets.values()))
+
+        async def handle(record):
+            seen.append((record.offset, member.group_member.joined, committed[-1]))
+            if record.offset == 3:
+                member.stop()
+            else:
+                block()
+
+        if way == "process":
+            await member.process(handle, concurrency=1)
+        else:
+            for _ in range(4):
+                await handle(await anext(member))
+    assert [(offset, joined) for offset, joined, _ in seen] == [(offset, True) for offset in range(4)]
+    assert seen[-1][2] >= 2
+
+
+async def test_no_regular_commit_follows_the_last_one(impatient, block):
+    """It is due after a block, and would be refused with a warning, because the member has left."""
+    name = await topic(impatient.bootstrap, 1, records=2)
+    async with Consumer(impatient.bootstrap, group=new_group(), topics=name) as member:
+        await anext(member)
+        await anext(member)
+        commits = member._runtime.group._commits
+        before = commits.added
+        block()
+    assert commits.added == before + 1
+
+
+async def test_a_block_does_not_count_against_the_time_for_connecting(impatient, block):
+    pool, before = BrokerConnectionPool(None, dial), set(dialing.sockets)
+    pool._was_reached = True
+    try:
+        connecting = asyncio.create_task(pool.ready(impatient.bootstrap))
+        while not set(dialing.sockets) - before:  # noqa: ASYNC110 - stops in the first turn with a socket
+            await asyncio.sleep(0)
+        block()
+        assert (await connecting).is_connected
+    finally:
+        await pool.close()
 
 
 @pytest.fixture(scope="module")
