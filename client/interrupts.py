@@ -4,7 +4,8 @@ A handler that raises, as a timer's or that of Ctrl-C, would cut an import short
 attempt, and other packages lack their submodules. A signal mask is not enough: another thread would take the signal,
 and Python would still run its handler in the main thread.
 
-The handlers are as before afterwards. Each signal that came has then been handled once.
+The handlers are as before afterwards. Each signal that came has then been handled once, unless another handler raises
+in the microseconds in which the block ends.
 """
 
 import os

@@ -120,9 +120,9 @@ def test_code_without_a_test_and_c_that_is_not_compiled_are_gaps(tmp_path):
 )
 def test_c_must_compile_only_if_an_older_module_would_stay(tmp_path, built_at, pure, is_required):
     shutil.copy(ROOT / "Makefile", tmp_path)
-    (tmp_path / "storage").mkdir()
-    times = dict.fromkeys(("pyproject.toml", "requirements.lock", "setup.py", "storage/sums.c"), 2)
-    for file, time in (times | ({"storage/sums.abi3.so": built_at} if built_at else {})).items():
+    (tmp_path / "client").mkdir()
+    times = dict.fromkeys(("pyproject.toml", "requirements.lock", "setup.py", "client/sums.c"), 2)
+    for file, time in (times | ({"client/sums.abi3.so": built_at} if built_at else {})).items():
         (tmp_path / file).touch()
         os.utime(tmp_path / file, (time, time))
     environment = {"PATH": os.environ["PATH"], "PENSTOCK_PURE": pure}

@@ -189,18 +189,25 @@ class ConsumerRuntime:
 
     async def close(self, *, leave: bool) -> None:
         """End all tasks. With `leave` the member leaves its group."""
-        self.catch_up.close()
         try:
             if self.group is not None:
-                await self.group.depart(leave=leave)
+                await self._depart(self.group, leave=leave)
             await self._end_following()
         finally:
+            self.catch_up.close()
             if self.queue is not None:
                 await self.queue.close()
             if self.decoding is not None:
                 await self.decoding.close()
             await self.fetcher.close()
             await self.session.close()
+
+    async def _depart(self, group: ConsumerGroupReader, *, leave: bool) -> None:
+        try:
+            if leave:
+                await self.catch_up.turn()  # after a block, leaving needs a new connection
+        finally:
+            await group.depart(leave=leave)
 
     def _is_behind(self) -> bool:
         parts = (self.session.connections, self.fetcher, self.group, self.queue)

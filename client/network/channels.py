@@ -151,14 +151,14 @@ class ClientChannel(LoopChannel):
         return super()._call(block + login, codec, prepare_to_repeat, **options)
 
     async def _attempt(self, connect_s: float) -> ClientConnection:
-        """Try again at once if the program has blocked the loop during a failed attempt: either end may time out."""
-        while True:
-            with contextlib.closing(LoopWatch(CONNECTING_WATCH_S)) as watch:
-                try:
-                    return await super()._attempt(connect_s)
-                except ConnectError:
-                    if watch.blocked_s < LATE_S:
-                        raise
+        """Try once more if the program has blocked the loop during a failed attempt: either end may time out."""
+        with contextlib.closing(LoopWatch(CONNECTING_WATCH_S)) as watch:
+            try:
+                return await super()._attempt(connect_s)
+            except ConnectError:
+                if watch.blocked_s < LATE_S:
+                    raise
+        return await super()._attempt(connect_s)
 
     async def _resolve(self) -> list[ResolvedAddress]:
         if self._pid != os.getpid():

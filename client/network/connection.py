@@ -150,16 +150,21 @@ class BrokerConnection:
         state = self.channel.get_state(try_to_connect=True)
         if state is grpc.ChannelConnectivity.READY:
             return
-        loop = asyncio.get_running_loop()
-        until_s = loop.time() + (REPLACEMENT_CONNECT_S if self.is_in_doubt else CONNECT_TIMEOUT_MS / 1000)
-        with contextlib.closing(LoopWatch(CONNECTING_WATCH_S)) as watch:  # blocked time does not count
-            while state in _CONNECTING and (left_s := until_s + watch.blocked_s - loop.time()) > LATE_S:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(left_s):
-                        await self.channel.wait_for_state_change(state)
-                state = self.channel.get_state(try_to_connect=True)
+        wait_s = REPLACEMENT_CONNECT_S if self.is_in_doubt else CONNECT_TIMEOUT_MS / 1000
+        with contextlib.closing(LoopWatch(CONNECTING_WATCH_S)) as watch:
+            state = await self._state_within(wait_s)
+            if watch.blocked_s > LATE_S:  # only once, so that a silent address leaves the call time for others
+                state = await self._state_within(min(wait_s, watch.blocked_s))
         if state is not grpc.ChannelConnectivity.READY:
             raise unconnected(self.address, self.way.proxy, "")
+
+    async def _state_within(self, wait_s: float) -> grpc.ChannelConnectivity:
+        """Return the channel's state when its attempt to connect has ended, or after this time."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while (state := self.channel.get_state(try_to_connect=True)) in _CONNECTING:
+                    await self.channel.wait_for_state_change(state)
+        return self.channel.get_state(try_to_connect=True)
 
     async def greet(self, node_id: int | None = None) -> None:
         """Ask the node for its identity and the cluster's addresses. Raises PenstockError, also for a wrong node."""

@@ -41,7 +41,6 @@ class FilteredRestoreCommand(NamedTuple):
 def commands_of(image: MetadataImage) -> Iterator[pb.MetadataCommand]:
     """Yield the commands in the order in which they must be applied."""
     # Clients may go on with producer ids of this cluster. The other one must not give them to new producers.
-    # Nodes up to version 0.18 read only `count`, and need a commit for each tenth of a block.
     used = image.next_producer_id
     block = pb.AllocateProducerIds(count=min(MAX_BLOCK, used), at_least=used, origins=clusters_of(image))
     if block.ListFields():

@@ -52,6 +52,7 @@ FEW_OBJECTS = 128
 MANY_OBJECTS = 2_000
 """A request with more objects than this waits in the separate queue of `HeavyWork`."""
 SLICE_US = 100  # the estimated work for counting one slice of a request's fields
+MOST_SLICES = 32  # each turn pays for as many slices as all before it, up to this number
 MESSAGE_US = 10  # the estimated work for any message
 UNPACKED_BYTES_PER_US = 512  # the estimated speed of decompression
 MOST_EXPANSION = 1_032
@@ -172,11 +173,15 @@ class BudgetedCall(ServedCall):
         data = await self._receive()
         if data is None:
             return await self._end_of_requests()
-        counting = parser.count(data)
-        while (objects := next(counting)) is None:  # the first slice is paid for with the call or the message
-            await self._account.turn(SLICE_US)
-            if self._has_ended:
-                return await self._end_of_requests()
+        counting, done, paid = parser.count(data), 0, 1  # the first slice is paid for with the call or the message
+        while (objects := next(counting)) is None:
+            done += 1
+            if done == paid:
+                more = min(paid, MOST_SLICES)
+                paid += more
+                await self._account.turn(more * SLICE_US)
+                if self._has_ended:
+                    return await self._end_of_requests()
         parser.check(objects)
         if objects > FEW_OBJECTS:
             await self._reserve(self._memory.parsed, objects * OBJECT_BYTES)

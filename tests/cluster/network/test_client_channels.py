@@ -138,6 +138,15 @@ async def test_no_regular_commit_follows_the_last_one(impatient, block):
     assert commits.added == before + 1
 
 
+async def test_a_member_that_closes_right_after_a_block_leaves_its_group(impatient, block):
+    name, group = await topic(impatient.bootstrap, 1, records=1), new_group()
+    async with Consumer(impatient.bootstrap, group=group, topics=name) as member:
+        await anext(member)
+        block()
+    async with Admin(impatient.bootstrap) as admin:
+        assert not (await admin.describe_group(group)).members
+
+
 async def test_a_block_does_not_count_against_the_time_for_connecting(impatient, block):
     pool, before = BrokerConnectionPool(None, dial), set(dialing.sockets)
     pool._was_reached = True
