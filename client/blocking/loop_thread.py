@@ -182,7 +182,7 @@ class EventLoopThread:
         """The submitted coroutines that have not ended."""
         self._submitting: set[Coroutine[Any, Any, Any]] = set()
         """Those that may have begun, and are not in `_calls` yet."""
-        self._cut_short: list[Future[Any]] = []
+        self._cut_short: list[Coroutine[Any, Any, Any]] = []
         """The calls that were still under way after LAST_CALLS_S."""
         if green.library() is None:
             loop_future: Future[_ForkAwareEventLoop] = Future()
@@ -262,7 +262,7 @@ class EventLoopThread:
                 return future.result()
         except BaseException as error:
             if isinstance(error, CancelledError) and not self.users:
-                if future in self._cut_short:
+                if coroutine in self._cut_short:
                     raise OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, "the client was closed during the call") from None
                 raise ClientClosedError(Reason.NOT_SERVING, "the client is closed") from None
             if future.cancel():  # it was not done, so this is an interrupt
@@ -351,6 +351,6 @@ class EventLoopThread:
         until_s = self.loop.time() + LAST_CALLS_S
         while (self._submitting or self._calls) and self.loop.time() < until_s:  # noqa: ASYNC110 - threads change them
             await asyncio.sleep(0.001)
-        self._cut_short = list(self._calls)
+        self._cut_short = [*self._submitting, *self._calls.values()]  # in the order in which a call passes them
         await tasks.end_tasks(asyncio.all_tasks())
         await self.loop.shutdown_asyncgens()

@@ -77,6 +77,19 @@ def test_a_call_that_has_begun_before_its_thread_has_noted_it_is_waited_for(monk
         assert calling.exception(60) is None
 
 
+def test_a_call_that_has_begun_before_it_is_noted_has_an_unknown_outcome(monkeypatch):
+    monkeypatch.setattr(loop_thread, "LAST_CALLS_S", 0)
+    thread, has_begun = EventLoopThread.acquire(), threading.Event()
+
+    async def call():
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(loop_thread, "protect", lambda _: has_begun.wait(60) and thread.release())
+    with pytest.raises(OutcomeUnknownError):
+        thread.run(call())
+
+
 @pytest.mark.parametrize("ends", [True, False])
 def test_the_background_thread_waits_for_a_call_that_is_under_way(monkeypatch, ends):
     monkeypatch.setattr(loop_thread, "LAST_CALLS_S", 60 if ends else 0)
