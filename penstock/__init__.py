@@ -5,4 +5,4 @@ relative symbolic link to the top-level folder that owns it (see ARCHITECTURE.md
 never the bare folder name.
 """
 
-__version__ = "0.22.0"
+__version__ = "0.23.0"

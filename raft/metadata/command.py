@@ -16,7 +16,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 25
+SUPPORTED_LEVEL = 26
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 OLDEST_LEVEL = 23
