@@ -40,9 +40,9 @@ def _records(facts: Facts, queue: Queue, drain: Drain) -> dict[Job, int]:
 
 
 def _may_end_by(action: str, deliveries: Sequence[Delivery]) -> bool:
-    """Whether a settlement with this action may have ended a job. With receipts, only the last delivery counts."""
-    last_number = max((delivery.number for delivery in deliveries), default=0)
-    return any(any(one.settled(action)) for one in deliveries if one.number == last_number or not one.has_receipt)
+    """Whether a settlement with this action may have ended a job. With receipts, only a DONE counts late."""
+    least = 0 if action == DONE else max((delivery.number for delivery in deliveries), default=0)
+    return any(any(one.settled(action)) for one in deliveries if one.number >= least or not one.has_receipt)
 
 
 def _operations(queue: Queue, job: Job) -> list[Operation]:

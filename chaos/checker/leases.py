@@ -1,8 +1,9 @@
 """Checks to whom and when a queue (Kafka's share group) delivers its jobs, which are its records.
 
 A worker holds a job from when it receives it until its lease ends by the worker's clock, or it sends a settlement (an
-acknowledgement). If that is answered OK, the lease lasted until then. Kafka's clients are not told when a lease began,
-so the earliest possible time is assumed. A worker that is frozen or killed holds its jobs until their leases end.
+acknowledgement). If that is answered OK, the lease lasted until then, but a DONE may count later (rule 49). Kafka's
+clients are not told when a lease began, so the earliest possible time is assumed. A worker that is frozen or killed
+holds its jobs until their leases end.
 
 A `Delivery`'s lease began between `since` and `at`, and was held until `end`; `number` is the job's delivery count. A
 "receipt" ties a settlement to one delivery; Kafka's clients have none. The answer GONE says that the job was finished
@@ -118,10 +119,10 @@ class SettledJobReturns:
             if not closing:
                 continue
             settlement, settled_delivery = min(closing, key=lambda pair: pair[0].answered)
-            # Only a settlement with a receipt that was answered OK proves which delivery was the last.
-            last_number = (
-                settled_delivery.number if settlement.result == OK and settled_delivery.has_receipt else math.inf
-            )
+            # Only an OK for a receipt proves which delivery was the last, and for a DONE only within its lease.
+            is_on_time = settlement.answered <= settled_delivery.since + settled_delivery.lease_s
+            is_proof = settled_delivery.surely(GIVE_UP) or (is_on_time and settled_delivery.surely(DONE))
+            last_number = settled_delivery.number if is_proof else math.inf
             for delivery in deliveries:
                 if delivery.since > settlement.answered or delivery.number > last_number:
                     said = f"{settlement.action} of {settled_delivery.worker} was answered {settlement.result}"

@@ -79,7 +79,7 @@ class Delivery:
         return (one for one in self.settlements if one.action in actions and one.may_count)
 
     def surely(self, action: str) -> Settlement | None:
-        """Return the settlement with this action that has certainly ended this very delivery."""
+        """Return the settlement with this action that has certainly counted, for this very delivery."""
         return next((one for one in self.settled(action) if one.result == OK and self.has_receipt), None)
 
     @property
@@ -157,7 +157,7 @@ def _end_of(delivery: Delivery) -> float:
     """
     lease_end, settled_at = delivery.since + delivery.lease_s, math.inf
     for one in delivery.settlements:
-        if one.result == OK and delivery.has_receipt:
+        if one.result == OK and delivery.has_receipt and one.action != DONE:  # a DONE counts after the lease too
             lease_end = max(lease_end, one.sent + (delivery.lease_s if one.action == EXTEND else 0.0))
         if one.action != EXTEND:
             settled_at = min(settled_at, one.sent)

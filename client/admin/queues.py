@@ -37,11 +37,12 @@ class QueueSettings:
     lease_ms: int
     """How long a worker holds a job, unless it asks for another time."""
     max_deliveries: int
-    """A job is given up after this many deliveries."""
+    """A job is given up after this many deliveries, unless it holds its key: see `ordered`."""
     dead_letter_topic: str | None
     """None: the cluster creates `QUEUE.__dead__.TOPIC` for each topic that has a dead letter."""
     ordered: bool
-    """A job waits until those before it in its partition with the same key are settled."""
+    """A job waits until those before it in its partition with the same key are settled. One that keeps failing holds
+    its key, unless `dead_letter_topic` or `max_deliveries` was named."""
     start: QueueStart | str
     start_duration_ms: int | None
     """With "by_duration": the queue begins at the first record that is not older than this."""
@@ -53,11 +54,15 @@ class QueueSettings:
     """The least share of the jobs that goes to lower priorities while they wait."""
     include_priority_topics: bool = False
     """Workers also get the jobs of topics in `priorities` that they have not named, if they may read them."""
+    default_deliveries_named: bool = False
+    """`max_deliveries` was named although it has its default value."""
 
 
 def settings_fields(settings: QueueSettings) -> dict[str, Any]:
-    """Return settings as output and backups have them: with those of priorities only if the queue uses one of them."""
+    """Return settings as output and backups have them: with the newer ones only if the queue uses them."""
     values = asdict(settings)
+    if not settings.default_deliveries_named:
+        del values["default_deliveries_named"]
     return values if has_priorities(values) else without_priorities(values)
 
 
@@ -289,6 +294,15 @@ def settings_message(**settings: Any) -> pb.QueueSettings:
     return message
 
 
+def deliveries_fields(max_deliveries: int | None, *, is_reset: bool) -> dict[str, Any]:
+    """Return the fields for `settings_message` that name a number of deliveries, or none any more."""
+    if not is_reset:
+        return {"max_deliveries": max_deliveries}
+    if max_deliveries is not None:
+        raise invalid("give max_deliveries or reset_max_deliveries, not both")
+    return {"max_deliveries": limits.DEFAULT_MAX_DELIVERIES, "default_deliveries_named": False}
+
+
 def _checked_priorities(priorities: object) -> dict[str, int]:
     if not isinstance(priorities, Mapping):
         raise invalid(f"priorities is a {type(priorities).__name__}, not a mapping like {{'resets': 10}}")
@@ -337,6 +351,7 @@ def _settings(message: pb.QueueSettings) -> QueueSettings:
         priorities=dict(sorted(message.priorities.items())),
         lower_priority_percent=message.lower_priority_percent,
         include_priority_topics=message.include_priority_topics,
+        default_deliveries_named=message.default_deliveries_named,
     )
 
 

@@ -530,7 +530,9 @@ class Admin(BlockingClient):
         *,
         lease_ms: int | None = None,
         max_deliveries: int | None = None,
+        reset_max_deliveries: bool = False,
         dead_letter_topic: str | None = None,
+        ordered: bool | None = None,
         start: QueueStart | None = None,
         start_duration_ms: int | None = None,
         max_open: int | None = None,
@@ -543,13 +545,19 @@ class Admin(BlockingClient):
 
         An empty `dead_letter_topic` means the default. Naming one, even the same, has dead letters written with this
         user's rights from now on. `priorities` changes only the topics that it names, and 0 removes one.
+        `reset_max_deliveries` gives the queue the default, as if no number had been named.
+
+        Raises QueueInUseError for a change of `ordered` while jobs are open, and for another `dead_letter_topic` while
+        dead letters wait.
         """
         return self._run(
             self._inner.alter_queue(
                 name,
                 lease_ms=lease_ms,
                 max_deliveries=max_deliveries,
+                reset_max_deliveries=reset_max_deliveries,
                 dead_letter_topic=dead_letter_topic,
+                ordered=ordered,
                 start=start,
                 start_duration_ms=start_duration_ms,
                 max_open=max_open,

@@ -529,17 +529,17 @@ class QueueFollower:
                 return
         elif here.error is not None:  # its topics are not known
             raise here.error
-        elif here.settings.ordered != settings.ordered:
+        elif is_live and here.settings.ordered != settings.ordered:
             raise PenstockError(Reason.QUEUE_EXISTS, "it is ordered on one side only: delete it here")
         await self._write_progress(queue.name, pages, is_dry_run=is_dry_run)
         if here is None or (here.settings != settings and not is_live):
             changes = asdict(settings)
-            del changes["ordered"]  # it cannot be altered
             changes["dead_letter_topic"] = settings.dead_letter_topic or ""  # None would leave it as it is
             changes["priorities"] = dict.fromkeys(here.settings.priorities if here else (), 0) | changes["priorities"]
             await self._target.alter_queue_copy(queue.name, validate_only=is_dry_run, **changes)
-            if here is not None and here.settings.dead_letter_topic != settings.dead_letter_topic:
-                await self._write_progress(queue.name, pages, is_dry_run=is_dry_run)  # it is about the new one
+            old = settings if here is None else here.settings
+            if (old.dead_letter_topic, old.ordered) != (settings.dead_letter_topic, settings.ordered):
+                await self._write_progress(queue.name, pages, is_dry_run=is_dry_run)  # its letters and keys need these
         is_paused_here = here is not None and here.paused
         if queue.paused != is_paused_here and not (is_dry_run or is_live or (here and _has_own_pause(here))):
             await self._target.copy_pause(queue.name, is_paused=queue.paused)

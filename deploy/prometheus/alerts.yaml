@@ -200,6 +200,13 @@ groups:
         annotations:
           summary: "A queue of {{ $labels.instance }} has given up jobs"
           description: "They stay as dead letters until they are retried or dropped. `penstock cluster health` names the queue."
+      - alert: PenstockJobsHoldKeys
+        expr: penstock_health_problems{reason="JOBS_HOLD_KEYS"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job of an ordered queue of {{ $labels.instance }} keeps failing"
+          description: "The later jobs of its key wait until it is done or dropped. `penstock cluster health` names it."
       - alert: PenstockPausedJobsExpire
         expr: penstock_health_problems{reason="PAUSED_JOBS_EXPIRE"} > 0
         labels: {severity: warning}

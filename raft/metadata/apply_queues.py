@@ -24,7 +24,7 @@ def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int)
         return pb.MetadataResult()
     if existing is None:
         _check_new(draft, name)
-    elif settings.ordered != existing.settings.ordered:
+    elif settings.ordered != existing.settings.ordered and not command.changes_order:
         raise CommandRefused(pb.REFUSAL_INVALID, f"whether queue {name!r} is ordered cannot be changed")
     if existing is None or settings.dead_letter_topic != existing.settings.dead_letter_topic:
         _check_dead_letter_topic(draft, settings.dead_letter_topic)

@@ -121,6 +121,9 @@ and at which no quota refuses a topic for such letters."""
 KEY_INDEX_LEVEL = 25
 """First feature level at which a topic can have an index of its keys, and a queue can be paused."""
 
+QUEUE_ORDER_LEVEL = 26
+"""First feature level at which a queue's order can be altered, and it knows that its default deliveries were named."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -198,6 +201,8 @@ def level_of(command: pb.MetadataCommand) -> int:
         needed_level = PRIORITY_LEVEL
     if command.alter_queue.settings.paused:
         needed_level = KEY_INDEX_LEVEL
+    if command.alter_queue.changes_order or command.alter_queue.settings.default_deliveries_named:
+        needed_level = QUEUE_ORDER_LEVEL
     if command.set_tiers.HasField("location"):
         needed_level = CATALOG_LEVEL
     return max(needed_level, command.feature_level, LETTER_LEVEL * command.create_topic.is_exempt_from_quota)

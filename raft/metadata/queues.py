@@ -40,6 +40,8 @@ class QueueSettings(NamedTuple):
     """The queue leases no jobs. The API has calls of its own for this, so that no change of settings ends a pause."""
     is_pause_copied: bool = False
     """A mirror has made the pause, and may end it."""
+    default_deliveries_named: bool = False
+    """`max_deliveries` was named although it has its default value. See `held_keys`."""
 
 
 @dataclass(frozen=True)

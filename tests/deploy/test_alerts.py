@@ -352,6 +352,7 @@ SOONER = {
     "PenstockQueueFull": (5, "QUEUE_FULL"),
     "PenstockDeadLettersRefused": (5, "DEAD_LETTERS_REFUSED"),
     "PenstockJobsGivenUp": (5, "JOBS_GIVEN_UP"),
+    "PenstockJobsHoldKeys": (5, "JOBS_HOLD_KEYS"),
     "PenstockPausedJobsExpire": (0, "PAUSED_JOBS_EXPIRE"),
     "PenstockJobsVanished": (0, "JOBS_VANISHED"),
     "PenstockMirrorNotRunning": (2, "MIRROR_NOT_RUNNING"),

@@ -8,7 +8,7 @@ from penstock.client import Admin, PenstockError, UnknownQueueError
 from penstock.protocol.wording import counted
 
 PATIENCE_S = 5.0
-"""How long the coordinator is awaited. A queue can be altered and deleted without it."""
+"""How long the coordinator is awaited. A queue can be deleted without it."""
 UNCOUNTED = "any dead letters"
 
 

@@ -206,7 +206,12 @@ Lease = Annotated[
     str | None, typer.Option(metavar="DURATION", help="How long a worker holds a job, 1s to 12h. At first 30s.")
 ]
 MaxDeliveries = Annotated[
-    int | None, typer.Option(min=1, max=limits.MAX_DELIVERIES, help="A job is given up after so many. At first 5.")
+    int | None,
+    typer.Option(
+        min=1,
+        max=limits.MAX_DELIVERIES,
+        help="A job is given up after so many. At first 5, or no limit for one that holds its key.",
+    ),
 ]
 DeadLetterTopic = Annotated[
     str | None,
@@ -263,9 +268,7 @@ def create(  # noqa: PLR0913  the options of the command
     lease: Lease = None,
     max_deliveries: MaxDeliveries = None,
     dead_letter_topic: DeadLetterTopic = None,
-    ordered: Annotated[
-        bool, typer.Option("--ordered", help="Give jobs with the same key one after another. It cannot be altered.")
-    ] = False,
+    ordered: Annotated[bool, typer.Option("--ordered", help="Give jobs with the same key one after another.")] = False,
     start: Start = None,
     max_open: MaxOpen = None,
     priority: Priorities = None,
@@ -275,7 +278,8 @@ def create(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Create a queue. Otherwise its first worker does.
 
-    Jobs that are given up stay as dead letters, by default in the topic QUEUE.__dead__.TOPIC.
+    Jobs that are given up stay as dead letters, by default in the topic QUEUE.__dead__.TOPIC. With --ordered, a job
+    that keeps failing holds its key instead, unless you give --max-deliveries or --dead-letter-topic.
 
     \b
     Examples:
@@ -310,10 +314,17 @@ def alter(  # noqa: PLR0913  the options of the command
     *,
     lease: Lease = None,
     max_deliveries: MaxDeliveries = None,
+    no_max_deliveries: Annotated[
+        bool, typer.Option("--no-max-deliveries", help="Name no number: the queue has the default again.")
+    ] = False,
     dead_letter_topic: DeadLetterTopic = None,
     no_dead_letter_topic: Annotated[
         bool, typer.Option("--no-dead-letter-topic", help="Name none: the cluster creates the default ones.")
     ] = False,
+    ordered: Annotated[
+        bool | None,
+        typer.Option("--ordered/--no-ordered", help="Whether jobs with the same key run one after another."),
+    ] = None,
     start: Start = None,
     max_open: MaxOpen = None,
     priority: Priorities = None,
@@ -322,6 +333,8 @@ def alter(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Change settings of a queue, also while it has workers. The others stay.
 
+    The order can change only while no job is open, and the dead-letter topic only while no dead letter waits.
+
     \b
     Examples:
       penstock queue alter mailing --lease 2m --max-deliveries 10
@@ -329,24 +342,19 @@ def alter(  # noqa: PLR0913  the options of the command
     """
     if no_dead_letter_topic and dead_letter_topic is not None:
         raise typer.BadParameter("--dead-letter-topic and --no-dead-letter-topic cannot be used together")
+    if no_max_deliveries and max_deliveries is not None:
+        raise typer.BadParameter("--max-deliveries and --no-max-deliveries cannot be used together")
     if dead_letter_topic == "":
         raise typer.BadParameter("it is empty; --no-dead-letter-topic removes it", param_hint="--dead-letter-topic")
     numbers = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
     new_topic = "" if no_dead_letter_topic else dead_letter_topic
-    changes: dict[str, Any] = {**numbers, **_start_option(start), "dead_letter_topic": new_topic}
+    changes: dict[str, Any] = {**numbers, **_start_option(start), "dead_letter_topic": new_topic, "ordered": ordered}
+    changes |= {"reset_max_deliveries": True} if no_max_deliveries else {}
     changes |= priority_options(priority, lower_priority_percent, include_priority_topics)
     if all(value is None for value in changes.values()):
         raise typer.BadParameter("nothing to change: give a setting, as in `--lease 2m`")
 
     async def once(admin: Admin) -> int:
-        listed = [] if new_topic is None else await admin.list_queues()  # this needs no coordinator
-        old_topic = next((one.settings.dead_letter_topic for one in listed if one.name == name), "")
-        is_changed = new_topic is not None and (old_topic or "") != new_topic
-        if is_changed and (letters := await retryable_letters(admin, name)):
-            where = printable(old_topic) if old_topic else "its default dead-letter topics"
-            say(f"penstock: `queue retry` will not find {letters} of this queue in {where}: retry them first")
-            if not settings.dry_run:
-                confirm(settings, "Change the dead-letter topic?")
         included = await included_before(admin, name, changes)
         queue_settings = await admin.alter_queue(name, validate_only=settings.dry_run, **changes)
         await warn_of_stranded(admin, name, included, queue_settings)

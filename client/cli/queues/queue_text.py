@@ -27,6 +27,7 @@ from penstock.client.cli.common.acl_text import hint
 from penstock.client.cli.common.output import Cell, OutputTable, error_document
 from penstock.client.cli.common.times import duration_text, time_text
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
+from penstock.protocol.held_keys import holds_keys
 from penstock.protocol.prefix_quotas import QUOTA
 from penstock.protocol.printable import command_line, printable, shell_word
 from penstock.protocol.reasons import Reason
@@ -165,7 +166,7 @@ def settings_line(settings: QueueSettings) -> str:
     ago_ms, dead_topic = settings.start_duration_ms, settings.dead_letter_topic
     facts = [
         f"lease {exact_duration(settings.lease_ms)}",
-        f"max deliveries {settings.max_deliveries:,}",
+        f"max deliveries {settings.max_deliveries:,}" + " (a failing job with a key holds it)" * holds_keys(settings),
         *([] if dead_topic is None else [f"dead letters to {printable(dead_topic)}"]),
         "ordered by key" if settings.ordered else "not ordered",
         f"start {settings.start if ago_ms is None else '-' + exact_duration(ago_ms)}",

@@ -29,7 +29,7 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> Que
     if request.HasField("deletion"):
         return await _ask(at, request, partial(_before_deletion, request))
     if not request.topic_ids:
-        return QueueHolds(queue=request.queue, jobs_in_letters=await _ask(at, request, _jobs_in_letters))
+        return await _ties_to_letters(at, at.core.view(queue_info(at, request.queue)))
     found, needed = await _ask(at, request, partial(_holds, request))
     if found.holds and not await _may_go(at, needed):
         for hold in found.holds:
@@ -69,6 +69,19 @@ def _before_deletion(request: QueueHolds, queue: Queue) -> QueueHolds:
     first = min((letter.offset for letter in queue.context.by_letter if letter[:2] == dlq), default=end)
     holds = [RecordHold(topic_id=dlq[0], partition=dlq[1], offset=first)] if first < end else []
     return QueueHolds(queue=request.queue, holds=holds)
+
+
+async def _ties_to_letters(at: QueueCoordinator, queue: Queue) -> QueueHolds:
+    """Return what the queue would lose with its dead-letter topics. One that is deleted has nothing."""
+    topics = at.dependencies.image().topics
+    unwritten = sum(len(parcel.entries) for parcel in queue.context.parcels if parcel.target_id in topics)
+    await at.letter_counter.count(queue)
+    return QueueHolds(
+        queue=queue.info.name,
+        jobs_in_letters=_jobs_in_letters(queue),
+        letters=queue.letter_counts.by_partition.total(),
+        unwritten_letters=unwritten,
+    )
 
 
 def _jobs_in_letters(queue: Queue) -> int:

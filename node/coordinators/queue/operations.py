@@ -411,7 +411,7 @@ def unretired(queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]) 
 
 
 def _reopen(partition: QueuePartition, dlq: TopicPartition, letter: Letter) -> None:
-    ordering_key = letter.key_hash if partition.queue.info.settings.ordered else 0
+    ordering_key = letter.key_hash if partition.is_ordered else 0
     entry = Entry(partition, letter.offset, letter.size, ordering_key, partition.queue.coordinator.wall_ms)
     entry.has_expired = True  # a Kafka client may still hold an earlier delivery (rule 56)
     entry.letter = LetterPlace(*dlq, letter.letter_offset) if letter.has_content else None
@@ -544,7 +544,8 @@ def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage
             for one in islice(_ascending(queue, partition, partition.entries, first), room + 1)
             if one.offset < cursor
         ]
-        state.jobs.extend(map(partial(_open_job, _letter_topic_id(queue, partition.topic_id)), jobs[:room]))
+        unfinished = (one for one in jobs[:room] if not one.is_done)
+        state.jobs.extend(map(partial(_open_job, _letter_topic_id(queue, partition.topic_id)), unfinished))
         if len(jobs) > room:
             return page, StatePosition(name, partition.index, jobs[room].offset, cursor)
         room -= 1 + len(jobs)
@@ -555,7 +556,7 @@ def _open_job(letters_id: bytes, entry: Entry) -> v1.OpenJob:
     job = v1.OpenJob(
         offset=entry.offset,
         size=entry.size,
-        deliveries=entry.deliveries - (entry.lease is not None),  # a restore ends the lease, so it is not counted
+        deliveries=entry.failures,  # a restore ends the lease, so it is not counted
         due_ms=entry.due_ms,
         key_hash=entry.key_hash,
         append_time_ms=entry.append_time_ms,
@@ -673,7 +674,7 @@ def _restore_job(job: v1.OpenJob, partition: QueuePartition, letters_id: bytes) 
     lowest = 0 if is_dying or has_letter else partition.lowest_offset
     if job.offset in partition.entries or not lowest <= job.offset < partition.cursor:
         return False
-    ordering_key = job.key_hash if partition.queue.info.settings.ordered else 0
+    ordering_key = job.key_hash if partition.is_ordered else 0
     entry = Entry(partition, job.offset, job.size, ordering_key, job.append_time_ms)
     entry.deliveries, entry.due_ms = job.deliveries, job.due_ms
     if has_letter:

@@ -4,8 +4,10 @@ A record is delivered as a job. It becomes "open", and gets an entry, when the c
 passes it. It is then waiting, leased or dying (given up, with its dead letter unwritten), until its entry is removed:
 
     waiting --lease--> leased --DONE--> gone
+    waiting or leased --a late DONE, for an earlier delivery--> gone; with a key, when the present lease has ended
     leased --AGAIN, UNTOUCHED, expiry--> waiting
     leased --GIVE_UP, AGAIN in its last attempt, or as `suspects` says--> dying --its dead letter is committed--> gone
+    leased --AGAIN in any attempt, if it holds its key--> waiting
     gone --a retry of its dead letter--> waiting
     waiting --purge, retention, compaction--> gone
 
@@ -49,7 +51,8 @@ from penstock.node.coordinators.queue.suspects import Place, Suspects, place_of
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.protocol.due_times import INVALID_DUE_MS
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import UNSETTLED_REASON
+from penstock.protocol.held_keys import holds_keys
+from penstock.protocol.limits import DEFAULT_MAX_DELIVERIES, MAX_DELIVERIES, UNSETTLED_REASON
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import EMPTY_IMAGE, TopicInfo
 from penstock.raft.metadata.isr import writable_from
@@ -74,6 +77,10 @@ SOON_MS = 10 * 60_000
 """Jobs that are due later than this get no more than a quarter of the cache."""
 MAX_DYING = 10_000
 """A queue's cursors stop at this many unwritten dead letters. Each may have a reason of 1 KiB."""
+HELD_MS, MAX_HELD_MS = 1_000, 60_000
+"""The least delay of a job that holds its key beyond `max_deliveries`. It doubles from the first to the second."""
+LOST_WORKERS = 8
+"""Of the workers that have lost a job, its entry names so many: the latest."""
 _VERDICTS = frozenset({DONE, AGAIN, GIVE_UP})
 """The actions by which a worker shows that it has outlived a job."""
 
@@ -145,6 +152,12 @@ class Entry:
     """A worker may still believe that it holds the record (rule 56)."""
     is_released: bool = False
     """A Kafka client has put it back, and its lease is left to run out (rule 56). That delivery is not lost."""
+    first_lease: bytes = b""
+    """The number of its first lease that has ended. A lower one is from before its last retry or reset (rule 49)."""
+    lost_by: tuple[str, ...] = ()
+    """The workers of its lost deliveries, for a Kafka client whose session has forgotten the number (rule 49)."""
+    is_done: bool = False
+    """A late DONE has counted. The entry is leased, and stays only so that its key waits for that lease."""
     is_suspect: bool = False
     """Its latest delivery was lost, so the job may be what crashes workers."""
     limit: int = 0
@@ -166,6 +179,25 @@ class Entry:
     """Why the job was given up, if it is in a parcel."""
     timer_ms: int = 0
     """If leased: when the lease ends (0 until its step is committed). If waiting: when the job is due (0 if now)."""
+
+    @property
+    def holds_key(self) -> bool:
+        """Whether no failed attempt gives the job up (rule 51)."""
+        return self.key_hash != 0 and holds_keys(self.partition.queue.info.settings)
+
+    @property
+    def failures(self) -> int:
+        """The attempts that have ended."""
+        return self.deliveries - (self.lease is not None)
+
+    @property
+    def used(self) -> int:
+        """The deliveries that count towards `max_deliveries` for a suspect, with the present one (rule 53)."""
+        return self.deliveries + self.lost - (self.failures if self.holds_key else 0)
+
+    def was_given(self, number: bytes, member: str | None) -> bool:
+        """Whether an earlier delivery had this lease, or without a number, was lost by this member of a share group."""
+        return b"" < self.first_lease <= number if number else member in self.lost_by
 
 
 class CoordinatorContext:
@@ -240,6 +272,8 @@ class QueueContext:
         self.unsent: dict[Parcel, None] = {}  # the parcels that wait to be published
         self.by_letter: dict[LetterPlace, Entry] = {}
         """The entries that have a `letter`."""
+        self.failing: dict[Entry, None] = {}
+        """The entries with a key, waiting or leased, that have failed DEFAULT_MAX_DELIVERIES times."""
 
     def sets_of_partitions(self) -> Iterable[dict["QueuePartition", None]]:
         """Return all sets that a partition may be in."""
@@ -287,11 +321,11 @@ class QueuePartition:
         # The stored state:
         self.cursor = LOG_START
         self.cursor_epoch = NO_EPOCH  # the leader epoch of the record before the cursor
-        self.floor = 0
-        """The offset of the last purge. Below it, or below the log start, only jobs with a `letter` are delivered."""
+        self.floor = 0  # of the last purge. Below it, or below the log start, only jobs with a `letter` are delivered
         self.log_start_offset = 0
         self.totals = [0] * len(Total)
         self.entries: dict[int, Entry] = {}
+        self.has_unordered = False  # they were opened before the queue became ordered, so the cursor waits (rule 51)
         # The changes that this step must write:
         self.changed: dict[int, None] = {}
         self.is_cleared = False  # all entries in earlier log records are void
@@ -333,31 +367,51 @@ class QueuePartition:
             return GONE if offset < self.cursor else LOST
         lease = entry.lease
         if lease is None or not (lease.number == number if number else by_member and lease.worker == worker):
-            return LOST  # rule 49
+            is_late = action == DONE and entry.was_given(number, worker if by_member else None)
+            return self._finish_late(entry) if is_late else LOST  # rule 49
         is_postponed = action == UNTOUCHED and delay_ms > 0  # unlike a job that was never begun, it has a delay
         if entry.is_suspect and (action in _VERDICTS or is_postponed) and reason != UNSETTLED_REASON:
             self.queue.suspects.on_survived(entry, lease.worker)
             self._note(offset)
-        if action == DONE:
-            self.totals[Total.DONE] += 1
-            self._drop(entry)
-        elif action == EXTEND:
+        if action == EXTEND:
             self._coordinator.leases.remove(entry, entry.timer_ms)
             self._start(entry)
-        elif action == GIVE_UP:
-            self.give_up(entry, reason or "the worker gave it up")
-        elif by_member and (not number or entry.has_expired):
+        elif by_member and (not number or entry.has_expired) and action in {AGAIN, UNTOUCHED}:
             # Rule 56: a Kafka client may mean an earlier delivery while it works on this one, so the lease stays.
             entry.is_released |= action == AGAIN and reason != UNSETTLED_REASON
+        elif entry.is_done:
+            self._drop(entry)
+            return GONE
+        elif action == DONE:
+            self.totals[Total.DONE] += 1
+            self._drop(entry)
+        elif action == GIVE_UP:
+            self.give_up(entry, reason or "the worker gave it up")
         else:
             self._put_back(entry, action, delay_ms, reason)
+        return OK
+
+    def _finish_late(self, entry: Entry) -> int:
+        """Count a DONE for an earlier delivery, and return its result (rule 49)."""
+        if entry.parcel is not None:  # its letter may be written already
+            return LOST
+        if entry.is_done:
+            return GONE
+        self.totals[Total.DONE] += 1
+        if entry.lease is not None and entry.key_hash:  # rule 51: the holder may be running it
+            entry.is_done = True
+            self._note(entry.offset)
+        else:
+            self._drop(entry)
         return OK
 
     def expire(self, entry: Entry) -> None:
         """The lease has run out (rule 48)."""
         self.totals[Total.EXPIRED] += 1
         entry.has_expired = True
-        if entry.is_released:
+        if entry.is_done:
+            self._drop(entry)
+        elif entry.is_released:
             self._put_back(entry, AGAIN, 0, "")
         else:
             self._lose(entry, 0, "the lease of its last delivery ran out")
@@ -383,10 +437,13 @@ class QueuePartition:
             self._release(entry, delay_ms, entry.deliveries - 1)
         elif reason == UNSETTLED_REASON:
             self._lose(entry, delay_ms, reason)
-        elif entry.deliveries >= self.queue.info.settings.max_deliveries:
-            self.give_up(entry, reason or "it was put back after its last delivery")
-        else:
+        elif (surplus := entry.deliveries - self.queue.info.settings.max_deliveries) < 0:
             self._release(entry, delay_ms, entry.deliveries)
+        elif entry.holds_key:  # rule 51. A backup cannot hold a higher count, and Kafka's clients ask for no delay.
+            least_ms = min(HELD_MS << surplus, MAX_HELD_MS)
+            self._release(entry, max(delay_ms, least_ms), min(entry.deliveries, MAX_DELIVERIES - 1))
+        else:
+            self.give_up(entry, reason or "it was put back after its last delivery")
 
     def _lose(self, entry: Entry, delay_ms: int, reason: str) -> None:
         """End a delivery of which the worker has said nothing (rule 53)."""
@@ -397,12 +454,16 @@ class QueuePartition:
             self.give_up(entry, reason)
         else:
             entry.lost += 1
+            others = (one for one in entry.lost_by if one != entry.lease.worker)
+            entry.lost_by = (*others, entry.lease.worker)[-LOST_WORKERS:]
             self._release(entry, delay_ms, entry.deliveries - 1)
 
     def _release(self, entry: Entry, delay_ms: int, deliveries: int) -> None:
         if self._is_stale(entry):
             self._discard(entry)
             return
+        if entry.lease is not None and not entry.first_lease:
+            entry.first_lease = entry.lease.number
         self._leave(entry)
         entry.deliveries, entry.backoff_ms = deliveries, delay_ms
         if delay_ms:
@@ -442,6 +503,8 @@ class QueuePartition:
 
     def _enter(self, entry: Entry) -> None:
         """Count an entry in its state, and set its timer."""
+        if entry.key_hash and entry.parcel is None and entry.failures >= DEFAULT_MAX_DELIVERIES:
+            self.queue.failing[entry] = None
         if entry.lease is not None:
             self.leased[entry.offset] = entry
             if entry.key_hash:
@@ -465,6 +528,8 @@ class QueuePartition:
 
     def _leave(self, entry: Entry) -> None:
         """Undo `_enter`."""
+        if entry.key_hash:
+            self.queue.failing.pop(entry, None)
         if entry.lease is not None:
             del self.leased[entry.offset]
             entry.is_released = False
@@ -494,6 +559,8 @@ class QueuePartition:
         self._coordinator.open_jobs -= 1
         self._uncache(offset)
         self._note(offset)
+        if self.has_unordered and not self.entries:
+            self.set_unordered(has_unordered=False)
         if entry.letter is not None:
             self.queue.by_letter.pop(entry.letter, None)
         if entry.key_hash:
@@ -503,6 +570,18 @@ class QueuePartition:
                 self._offer(self.entries[offsets[0]])
             else:
                 del self._keys[entry.key_hash]
+
+    def set_unordered(self, *, has_unordered: bool) -> None:
+        """Stop the cursor for the jobs that were opened without an order, or let it go on."""
+        self.has_unordered = has_unordered
+        self.queue.to_plan[self] = None
+        if self.ahead:
+            self.queue.offering[self] = None
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether its entries have the hashes of their keys."""
+        return self.queue.info.settings.ordered and not self.has_unordered
 
     def _uncache(self, offset: int) -> None:
         if (content := self._contents.pop(offset, None)) is not None:
@@ -549,6 +628,8 @@ class QueuePartition:
     @property
     def is_full(self) -> bool:
         """Whether no further record may become open here. It leaves room for the other partitions (rule 57)."""
+        if self.has_unordered:
+            return True
         queue, free_slots = self.queue, self.queue.info.settings.max_open - self.queue.open_jobs
         if queue.is_full or (queue.partitions > 1 and len(self.entries) >= ROOM_FACTOR * free_slots):
             return len(self.entries) >= self.reserve or self._coordinator.open_jobs >= self._coordinator.open_limit
@@ -625,7 +706,7 @@ class QueuePartition:
 
     def _first_of(self, heap: list[Any]) -> Entry | None:
         """Return the first job of `_ready` or `suspects` that can be leased, if this step has room for it."""
-        suspects = self.queue.suspects
+        suspects, most = self.queue.suspects, self.queue.info.settings.max_deliveries
         while heap and self._coordinator.changes < 2 * STEP_CHANGES:
             first = heap[0]
             entry = self.entries.get(first if isinstance(first, int) else first.offset)
@@ -636,7 +717,7 @@ class QueuePartition:
             if content is None or first != (place_of(entry) if suspects.is_kept_apart(entry) else entry.offset):
                 heapq.heappop(heap)
                 self._offer(entry)
-            elif content.problem or entry.deliveries >= self.queue.info.settings.max_deliveries:
+            elif content.problem or (entry.deliveries >= most and not entry.holds_key):
                 self.give_up(entry, content.problem or "it has had its last delivery")  # the limit may be lower now
             else:
                 return entry
@@ -842,7 +923,7 @@ class QueuePartition:
     def cancel(self, entry: Entry) -> None:
         """An operator drops a job. One that is dying has a parcel that was refused, and was counted as given up."""
         parcel = entry.parcel
-        self.totals[Total.PURGED] += parcel is None
+        self.totals[Total.PURGED] += parcel is None and not entry.is_done
         self._drop(entry)
         if parcel is not None:
             parcel.entries.remove(entry)
@@ -920,7 +1001,7 @@ class QueuePartition:
         lost = [entry for entry in self.entries.values() if entry.offset >= end_offset]
         parcels = {entry.parcel: None for entry in lost if entry.parcel is not None}
         for entry in lost:
-            self.totals[Total.VANISHED] += entry.parcel is None
+            self.totals[Total.VANISHED] += entry.parcel is None and not entry.is_done
             self._drop(entry)
         for parcel in parcels:
             self.repack(parcel)
@@ -947,7 +1028,7 @@ class QueuePartition:
                 self.queue.by_letter.pop(entry.letter, None)
         self.queue.open_jobs -= len(self.entries)
         self._coordinator.open_jobs -= len(self.entries)
-        self.entries, self.changed, self._keys = {}, {}, {}
+        self.entries, self.changed, self._keys, self.has_unordered = {}, {}, {}, False
         self._ready, self.suspects, self.lacking, self._stale = [], [], [], []
         self.cursor, self.cursor_epoch, self.floor, self.log_start_offset = cursor, NO_EPOCH, floor, 0
         self.totals = [0] * len(Total)

@@ -227,6 +227,8 @@ class Queue:
         if self.info.settings.paused:
             if any(map(self._may_expire, self.all_partitions())):
                 yield "PAUSED_JOBS_EXPIRE", "is paused, and retention may soon delete jobs that wait in it"
+        elif self.info.settings.ordered and any(one.has_unordered for one in self.all_partitions()):
+            yield "QUEUE_FULL", "has jobs that were opened just as it became ordered, and later ones wait for them"
         elif not context.is_full and (
             full := sum(one.is_full for of_topic in self.partitions.values() for one in of_topic)
         ):
@@ -333,7 +335,10 @@ class Queue:
 
     def follow(self, info: QueueInfo) -> None:
         """Apply new metadata. A recreated topic counts as a new one, and is read from its start (rule 58)."""
-        self.context.info, image = info, self._coordinator.image
+        was_ordered, self.context.info, image = self.info.settings.ordered, info, self._coordinator.image
+        for partition in self.all_partitions() if info.settings.ordered != was_ordered else ():
+            # Rule 51: the change was refused while jobs were open, but some may have been opened since.
+            partition.set_unordered(has_unordered=info.settings.ordered and bool(partition.entries))
         for name, queue_topic in list(self.topics.items()):
             topic = image.topics.get(image.topic_ids.get(name, b""))
             if topic is not None and topic.topic_id == queue_topic.topic_id:

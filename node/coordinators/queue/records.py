@@ -19,10 +19,12 @@ from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, 
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
-_Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, int, bool, str, TopicPartition | None]
+_Late: TypeAlias = tuple[bytes, tuple[str, ...], bool]
+"""What a late DONE needs: `Entry.first_lease`, `lost_by` and `is_done`."""
+_Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, int, bool, str, TopicPartition | None, _Late]
 _Alike: TypeAlias = tuple[int, Lease | None, Parcel | None, _Troubles]
 """The state by which entries are grouped in a record, so that it is written once for each group."""
-_NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, 0, False, "", None)
+_NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, 0, False, "", None, (b"", (), False))
 
 
 def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
@@ -65,10 +67,11 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
                 entry.is_dated,
                 entry.reason,
                 None if entry.letter is None else entry.letter[:2],
+                (entry.first_lease, entry.lost_by, entry.is_done),
             )
             by_state.setdefault((entry.deliveries, entry.lease, entry.parcel, troubles), []).append(entry)
     written.gone.extend(gone)
-    is_ordered, add_group = partition.queue.info.settings.ordered, written.entries.add
+    is_ordered, add_group = partition.is_ordered, written.entries.add
     for (deliveries, lease, parcel, troubles), entries in by_state.items():
         group = add_group(deliveries=deliveries)
         if troubles != _NO_TROUBLES:  # most jobs have none, and each field takes time
@@ -90,7 +93,8 @@ def _write_troubles(entries: list[Entry], group: pb.QueueLogEntries) -> None:
     entry = entries[0]
     group.has_expired, group.due_ms, group.reason = entry.has_expired, entry.due_ms, entry.reason
     group.suspect, group.lost_deliveries, group.suspect_limit = entry.is_suspect, entry.lost, entry.limit
-    group.suspect_turn = entry.turn
+    group.suspect_turn, group.first_lease, group.is_done = entry.turn, entry.first_lease, entry.is_done
+    group.lost_by.extend(entry.lost_by)
     if entry.backoff_ms:
         group.backoff_ms, group.is_dated = entry.backoff_ms, entry.is_dated
     if entry.letter is not None:
@@ -117,6 +121,9 @@ class SharedEntryState(NamedTuple):
     lost: int
     limit: int
     turn: int
+    first_lease: bytes
+    lost_by: tuple[str, ...]
+    is_done: bool
     letter: LetterPlace | None = None
     """The only part that entries do not share."""
 
@@ -132,6 +139,8 @@ class StoredPartition:
     totals: list[int] = field(default_factory=list)  # the counters, indexed by `partition.Total`
     entries: dict[int, tuple[int, int, int, SharedEntryState]] = field(default_factory=dict)
     """The open jobs by offset: size, hash of the key, append time, and the rest of their state."""
+    is_ordered: bool = False
+    """Whether the entries were written with the hashes of their keys."""
     again_from: int | None = None
     """Set if log records about the partition may be lost. The jobs from this offset on are then delivered again."""
 
@@ -217,7 +226,11 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
             group.lost_deliveries,
             group.suspect_limit,
             group.suspect_turn,
+            group.first_lease,
+            tuple(group.lost_by),
+            group.is_done,
         )
+        stored.is_ordered = bool(group.key_hashes)
         hashes = group.key_hashes or [0] * len(group.offsets)
         for offset, *size_hash_time in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
             stored.entries[offset] = (size_hash_time[0], size_hash_time[1], size_hash_time[2], state)
@@ -276,12 +289,14 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
     partition.cursor_epoch = partition.read_epoch = stored.cursor_epoch
     partition.floor, partition.log_start_offset = stored.floor, stored.log_start_offset
     partition.totals[: len(stored.totals)] = stored.totals
+    partition.has_unordered = context.info.settings.ordered and bool(stored.entries) and not stored.is_ordered
     for count, offset in enumerate(sorted(stored.entries), 1):
         size, hashed, append_time_ms, state = stored.entries.pop(offset)
         entry = Entry(partition, offset, size, hashed, append_time_ms)
         entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms = state[:4]
         entry.lease, address, entry.reason, (entry.backoff_ms, entry.is_dated) = state[4:8]
-        entry.lost, entry.limit, entry.turn, entry.letter = state[8:]
+        entry.lost, entry.limit, entry.turn, entry.first_lease, entry.lost_by, entry.is_done = state[8:14]
+        entry.letter = state.letter
         if address is not None:
             if address[0] not in parcels:
                 parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])

@@ -35,11 +35,15 @@ class OpenJob(Protocol):
     """What the search needs of a job. `partition.Entry` explains the fields."""
 
     offset: int
-    deliveries: int
     lost: int
     is_suspect: bool
     limit: int
     turn: int
+
+    @property
+    def used(self) -> int:
+        """The deliveries that count towards `max_deliveries`."""
+        ...
 
 
 class Place(NamedTuple):
@@ -105,7 +109,7 @@ class Suspects:
 
     def is_last(self, entry: OpenJob) -> bool:
         """Whether a waiting job has had all deliveries but one, or more."""
-        return entry.deliveries + entry.lost + 1 >= self._max_deliveries()
+        return entry.used + 1 >= self._max_deliveries()
 
     def is_kept_apart(self, entry: OpenJob) -> bool:
         """Whether a waiting job is given only as `admits` says."""
@@ -113,7 +117,7 @@ class Suspects:
 
     def is_accused(self, entry: OpenJob) -> bool:
         """Whether a waiting job has been lost in its last delivery, and no search can narrow its group."""
-        return entry.limit == 1 and entry.deliveries + entry.lost >= self._max_deliveries()
+        return entry.limit == 1 and entry.used >= self._max_deliveries()
 
     # ---- workers
 
@@ -175,11 +179,11 @@ class Suspects:
         self.on_trial.discard(worker)
         if not entry.is_suspect:
             return
-        is_last = entry.deliveries + entry.lost >= self._max_deliveries()
+        is_last = entry.used >= self._max_deliveries()
         if is_last or entry.limit:
             holding.apart[entry], holding.last, holding.loss = is_last, holding.last + is_last, None
             holding.limits[entry.limit] = holding.limits.get(entry.limit, 0) + 1
-        if holding.jobs == entry.limit == 1 and entry.deliveries + entry.lost > self._max_deliveries():
+        if holding.jobs == entry.limit == 1 and entry.used > self._max_deliveries():
             self.on_trial.add(worker)
 
     def release(self, entry: OpenJob, worker: str) -> None:
@@ -216,14 +220,14 @@ class Suspects:
         self._losses += 1
         loss = holding.loss or _Loss(self._losses, holding.jobs, len(holding.apart), holding.is_at_risk)
         holding.loss, is_last = loss, holding.apart.get(entry, False)
-        was_accused = entry.limit == 1 and entry.deliveries + entry.lost > most
+        was_accused = entry.limit == 1 and entry.used > most
         together = max(1, loss.jobs - loss.apart)
         if entry in holding.apart:
             together = 1 if loss.is_at_risk else loss.apart  # a batch that cannot be divided counts as one job
         self._remove(entry, holding)
         if together > (entry.limit or together) or (was_accused and loss.jobs > 1):
             entry.turn = 0  # that tells nothing new, so the search goes on where it was
-        elif entry.is_suspect and entry.deliveries + entry.lost >= min(FREE_DELIVERIES, most - 1):
+        elif entry.is_suspect and entry.used >= min(FREE_DELIVERIES, most - 1):
             entry.turn, entry.limit = loss.number, -(-together // PARTS)  # rounded up
         entry.is_suspect = True
         return (is_last and loss.jobs == 1 and not holding.is_excused) or (was_accused and loss.is_at_risk)

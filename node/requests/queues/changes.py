@@ -22,8 +22,11 @@ from penstock.node.requests.queues.router import CHECK_UNUSED, CONFIRM_PAUSE, FI
 from penstock.node.requests.queues.settings import check_dead_letter_topic, check_name
 from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import DEFAULT_MAX_DELIVERIES
+from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.command import KEY_INDEX_LEVEL, check_level
+from penstock.protocol.wording import counted
+from penstock.raft.metadata.command import KEY_INDEX_LEVEL, QUEUE_ORDER_LEVEL, all_support, check_level, level_of
 from penstock.raft.metadata.prefix_usage import queue_growth_problem
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings, settings_problem, settings_record
 from penstock.raft.metadata.view import MetadataCache
@@ -45,6 +48,7 @@ _UNLOGGED_DEFAULTS = {
     "include_priority_topics": False,
     "paused": False,
     "is_pause_copied": False,
+    "default_deliveries_named": False,
 }
 """The audit log does not name these for a new queue."""
 
@@ -132,7 +136,7 @@ class QueueChanges:
         deadline_s = loop_s() + timeout_s
         self._coordinators.check_serving()
         check_name(self._view.image, name)
-        settings = self._checked(settings, QueueSettings(ordered=settings.ordered), caller)
+        settings = self._checked(settings, QueueSettings(), caller)
         _note(None, settings)
         created = metadata.AlterQueue(name=name, settings=settings_record(settings), is_exempt_from_quota=is_copy)
         is_attempted = False
@@ -158,7 +162,11 @@ class QueueChanges:
         validate_only: bool,
         is_copy: bool = False,
     ) -> QueueSettings:
-        """Change the settings of a queue, and return them. `change` may be called again. Raises UNKNOWN_QUEUE."""
+        """Change the settings of a queue, and return them. `change` may be called again.
+
+        Raises UNKNOWN_QUEUE, and QUEUE_IN_USE if jobs would lose their order or their dead letters. A copy brings its
+        own jobs and letters.
+        """
         deadline_s, is_attempted = loop_s() + timeout_s, False
         while True:
             with after_write(may_have_written=is_attempted):  # STALE may be the answer to a retry
@@ -167,18 +175,33 @@ class QueueChanges:
                 _note(info.settings, settings)
                 await self._check_target(info, settings.dead_letter_topic, deadline_s)
                 if settings.dead_letter_topic != info.settings.dead_letter_topic and not is_copy:
-                    await self._check_letters_unneeded(name, deadline_s)
+                    await self._check_letters_unneeded(name, settings.dead_letter_topic, deadline_s)
+                if changes_order := settings.ordered != info.settings.ordered:
+                    check_level(self._view.image, QUEUE_ORDER_LEVEL)
+                if changes_order and not is_copy:
+                    await self._check_none_open(name, deadline_s)
                 altered = metadata.AlterQueue(
                     name=name,
                     queue_epoch=info.queue_epoch,
                     settings=settings_record(settings),
                     is_exempt_from_quota=is_copy,
+                    changes_order=changes_order,
                 )
                 if validate_only:
                     self._check_quota(altered)
-                if validate_only or await self._submit(altered, deadline_s):
                     return settings
+                version = await self._submit(altered, deadline_s)
+            if version:
+                if changes_order:
+                    with after_write(may_have_written=True):
+                        await self._confirm(name, version, deadline_s)
+                return settings
             is_attempted = True
+
+    async def _confirm(self, name: str, version: int, deadline_s: float) -> v1.PauseQueueResponse:
+        """Return when no coordinator can lease a job by metadata before this version (rule 132)."""
+        confirmation = ConfirmPauseRequest(queue=name, metadata_version=version)
+        return await self._router.call(CONFIRM_PAUSE, confirmation, deadline_s - loop_s())
 
     async def pause(self, request: v1.PauseQueueRequest, timeout_s: float) -> v1.PauseQueueResponse:
         """Pause a queue, and return when no coordinator can lease a job any more (rule 132)."""
@@ -186,8 +209,7 @@ class QueueChanges:
         check_level(self._view.image, KEY_INDEX_LEVEL)  # an older controller would commit what it does not know
         was_paused, version = await self._switch(request, partial(_paused, is_copy=request.is_copy), deadline_s)
         try:
-            confirmation = ConfirmPauseRequest(queue=name, metadata_version=version)
-            response = await self._router.call(CONFIRM_PAUSE, confirmation, deadline_s - loop_s())
+            response = await self._confirm(name, version, deadline_s)
         except PenstockError as error:
             if request.validate_only or error.reason is Reason.UNKNOWN_QUEUE:
                 raise
@@ -237,12 +259,25 @@ class QueueChanges:
                 text = f"queue {info.name!r} takes jobs from topic {target!r}, so that cannot be its dead-letter topic"
                 raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
-    async def _check_letters_unneeded(self, name: str, deadline_s: float) -> None:
-        """Refuse to leave a dead-letter topic that has the content of jobs: backups and mirrors would lose them."""
+    async def _check_none_open(self, name: str, deadline_s: float) -> None:
+        """Refuse to change the order of jobs that are open: only an ordered queue knows their keys (rule 51)."""
+        if count := (await self._router.describe(name, deadline_s - loop_s())).summary.counts.open:
+            text = f"queue {name!r} has {counted(count, 'open job')}, and its order can change only while it has none"
+            listing = command_line("penstock queue leases", name, options="--all")
+            raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: let them finish, or drop them. `{listing}` lists them")
+
+    async def _check_letters_unneeded(self, name: str, target: str, deadline_s: float) -> None:
+        """Refuse to leave a dead-letter topic whose letters wait, or have the content of jobs (rule 81)."""
         holds = await self._router.call(FIND_HOLDS, QueueHolds(queue=name), deadline_s - loop_s())
         if holds.jobs_in_letters:
             text = f"queue {name!r} has retried jobs ({holds.jobs_in_letters:,}) that need their dead letters"
             raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: change its dead-letter topic when they are finished")
+        # An unwritten letter follows the queue to its default topic, but to no other one (rule 54).
+        if count := holds.letters + (holds.unwritten_letters if target else 0):
+            text = f"queue {name!r} has {counted(count, 'dead letter')}, which no retry would find in another topic"
+            retry, describe = (command_line(f"penstock queue {verb}", name) for verb in ("retry", "describe"))
+            drop = f"`penstock topic trim TOPIC --everything` for each topic of theirs that `{describe}` names"
+            raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: first run `{retry}`, or drop them with {drop}")
 
     async def delete(self, name: str, timeout_s: float, *, force: bool, validate_only: bool) -> None:
         """Delete a queue and its default dead-letter topics. Raises UNKNOWN_QUEUE, and without `force` QUEUE_IN_USE."""
@@ -262,10 +297,11 @@ class QueueChanges:
 
         The caller becomes the user who writes dead letters if it changes their topic, or if no user is recorded yet.
         """
-        if settings.ordered != old_settings.ordered:
-            raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
         if problem := settings_problem(settings):
             raise PenstockError(Reason.INVALID_ARGUMENT, problem)
+        # Any other number shows that it was named. Beside an older node, this one cannot be told from the default.
+        if settings.max_deliveries != DEFAULT_MAX_DELIVERIES or not all_support(self._view.image, QUEUE_ORDER_LEVEL):
+            settings = settings._replace(default_deliveries_named=False)
         if not settings.dead_letter_topic:
             return settings._replace(dead_letter_user="", dead_letter_host="")
         if settings.dead_letter_topic == old_settings.dead_letter_topic and settings.dead_letter_user:
@@ -278,6 +314,8 @@ class QueueChanges:
         """Submit a change, and return its metadata version. 0: it was based on old metadata, which is refreshed now."""
         if loop_s() >= deadline_s:
             raise PenstockError(Reason.OUTCOME_UNKNOWN, f"queue {change.name!r} was not changed in time; try again")
+        if (level := level_of(metadata.MetadataCommand(alter_queue=change))) > self._view.image.feature_level:
+            await self._controller.require_level(level, deadline_s - loop_s())
         request = controller_pb2.ChangeQueueRequest(change=change)
         response = await self._controller.change_queue(request, deadline_s - loop_s())
         refusal = response.result.refusal

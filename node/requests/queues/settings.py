@@ -19,6 +19,7 @@ _PLAIN = (
     "max_open",
     "lower_priority_percent",
     "include_priority_topics",
+    "default_deliveries_named",
 )
 """The settings that have the same name and type in both forms."""
 
@@ -39,9 +40,11 @@ def settings_message(settings: QueueSettings) -> v1.QueueSettings:
     return message
 
 
-def changed_by(message: v1.QueueSettings, settings: QueueSettings) -> QueueSettings:
-    """Return `settings`, overridden by the fields that the message sets."""
+def changed_by(message: v1.QueueSettings, settings: QueueSettings, *, is_copy: bool = False) -> QueueSettings:
+    """Return `settings`, overridden by the fields that the message sets. A copy sets all, named or not."""
     given = {name: getattr(message, name) for name in _PLAIN if message.HasField(name)}  # type: ignore[arg-type]  # ours
+    if "max_deliveries" in given and not is_copy:
+        given.setdefault("default_deliveries_named", True)
     if message.HasField("lease"):
         given["lease_ms"] = ms_of(message.lease)
     if message.HasField("start_duration"):

@@ -19,6 +19,7 @@ from penstock.node.coordinators.queue.partition import MAX_DYING, Total
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.held_keys import holds_keys
 from penstock.protocol.printable import printable
 from penstock.protocol.wording import counted
 from penstock.v1.queue_service_pb2 import QUEUE_FULL_CAUSE_DEAD_LETTERS, QUEUE_FULL_CAUSE_MAX_OPEN
@@ -41,6 +42,7 @@ _OF_THE_REST = {
     "QUEUE_CANNOT_READ": "queues that cannot read some partition",
     "DEAD_LETTERS_REFUSED": "queues whose dead letters are refused",
     "JOBS_GIVEN_UP": "queues with dead letters",
+    "JOBS_HOLD_KEYS": "queues with failing jobs that hold their keys",
     "QUEUE_WAITS_FOR_CLOCK": "queues whose delayed jobs wait for a clock",
     "QUEUE_READS_COMPACTED": "queues that read compacted topics",
     "PAUSED_JOBS_EXPIRE": "paused queues whose jobs retention may soon delete",
@@ -102,6 +104,7 @@ class QueueHealthMonitor:
                 if dead := queue.letter_counts.by_partition.total():
                     jobs = counted(dead, "job", commas=False)
                     conditions.append(_about(queue, "JOBS_GIVEN_UP", f"has given up {jobs}"))
+                conditions += _of_held_keys(queue)
                 if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
                     conditions += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
                     # Each warning is a reason and a text.
@@ -171,7 +174,7 @@ class QueueHealthMonitor:
         """Yield NAMED_QUEUES conditions per reason, and a summary. `unreported_ms`: how long they had lasted."""
         for reason, things in _OF_THE_REST.items():
             with_reason = [condition for condition in conditions if condition.reason == reason]
-            unreported_ms = 0 if reason in {"JOBS_VANISHED", "JOBS_GIVEN_UP"} else self._patience_ms
+            unreported_ms = 0 if reason in {"JOBS_VANISHED", "JOBS_GIVEN_UP", "JOBS_HOLD_KEYS"} else self._patience_ms
             for condition in heapq.nsmallest(NAMED_QUEUES, with_reason, key=attrgetter("queue")):
                 yield condition._replace(unreported_ms=unreported_ms)
             if len(with_reason) > NAMED_QUEUES:
@@ -181,6 +184,19 @@ class QueueHealthMonitor:
 
 def _about(queue: Queue, reason: str, text: str) -> HealthCondition:
     return HealthCondition(reason, f"queue {queue.info.name!r} {printable(text)}", queue=queue.info.name)
+
+
+def _of_held_keys(queue: Queue) -> Iterator[HealthCondition]:
+    """Name the oldest of the jobs that would be dead letters by now, if they did not hold their keys (rule 51)."""
+    failing, topics = queue.context.failing, queue.context.coordinator.image.topics
+    if not (failing and holds_keys(queue.info.settings)):
+        return
+    first = min(failing, key=attrgetter("append_time_ms", "offset"))
+    if (topic := topics.get(first.partition.topic_id)) is not None:
+        job = f"{topic.name}:{first.partition.index}:{first.offset}"
+        more = f", and {len(failing) - 1} more of that kind" if len(failing) > 1 else ""
+        text = f"has the job {job}, which has failed {first.failures} times and holds its key{more}"
+        yield _about(queue, "JOBS_HOLD_KEYS", text)._replace(details={"job": job})
 
 
 def _cannot_write(queues: Sequence[Queue], error: PenstockError) -> HealthCondition:

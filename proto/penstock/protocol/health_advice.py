@@ -13,7 +13,8 @@ from penstock.protocol.printable import command_line, shell_word
 ATTACHING, SKIPPING = " --attach", " --skip-damaged"
 """These suffixes follow the backup's name in a topic's setting `restoring`, if the restore began with these options."""
 _PLACEHOLDERS = re.compile(
-    r"(?P<command>penstock \w+ (?:token )?[\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}"
+    r"(?P<command>penstock \w+ (?:token |job )?[\w-]+) \{(?P<argument>\w+)\}(?: \{(?P<second>\w+)\})? ?"
+    r"(?P<options>[^`{]*)|\{(?P<word>\w+)\}"
 )
 """Matches a placeholder for a name in a remedy, as the argument of a command or elsewhere."""
 
@@ -580,6 +581,11 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "and run `penstock queue retry {queue}`. To drop the jobs instead: `penstock topic trim TOPIC --everything` "
         "for each of those topics",
     ),
+    "JOBS_HOLD_KEYS": ConditionText(
+        "the later jobs of these keys wait; other keys go on until the queue is full",
+        "the workers' logs say why the job fails. Remove the cause: it comes again by itself, or at once with "
+        "`penstock queue job retry {queue} {job}`. To go on without it: `penstock queue job drop {queue} {job}`",
+    ),
     "PAUSED_JOBS_EXPIRE": ConditionText(
         "retention goes on during a pause; no worker gets the jobs that it deletes, and they have no dead letters",
         "run `penstock queue resume {queue}`, or keep the records of its topics longer: `penstock topic alter TOPIC "
@@ -634,7 +640,8 @@ def advice_for(problem: Problem) -> Advice | None:
 def _filled(match: re.Match[str], names: Mapping[str, str]) -> str:
     """Fill in a placeholder safely, because users choose these names and an administrator runs the commands."""
     if match["command"]:
-        return command_line(match["command"], names[match["argument"]], options=match["options"])
+        arguments = (names[name] for name in match.group("argument", "second") if name)
+        return command_line(match["command"], *arguments, options=match["options"])
     text = names[match["word"]]
     name = text.removesuffix(SKIPPING).removesuffix(ATTACHING) if match["word"] == "backup" else text
     return shell_word(name) + text.removeprefix(name)

@@ -32,6 +32,7 @@ class _SettlementActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Sett
     SETTLEMENT_ACTION_UNSPECIFIED: _SettlementAction.ValueType  # 0
     """refused"""
     SETTLEMENT_ACTION_DONE: _SettlementAction.ValueType  # 1
+    """it counts after the end of the lease too, unless the job was given up meanwhile"""
     SETTLEMENT_ACTION_AGAIN: _SettlementAction.ValueType  # 2
     """after `delay`; if this was the last attempt, the job is given up"""
     SETTLEMENT_ACTION_GIVE_UP: _SettlementAction.ValueType  # 3
@@ -46,6 +47,7 @@ class SettlementAction(_SettlementAction, metaclass=_SettlementActionEnumTypeWra
 SETTLEMENT_ACTION_UNSPECIFIED: SettlementAction.ValueType  # 0
 """refused"""
 SETTLEMENT_ACTION_DONE: SettlementAction.ValueType  # 1
+"""it counts after the end of the lease too, unless the job was given up meanwhile"""
 SETTLEMENT_ACTION_AGAIN: SettlementAction.ValueType  # 2
 """after `delay`; if this was the last attempt, the job is given up"""
 SETTLEMENT_ACTION_GIVE_UP: SettlementAction.ValueType  # 3
@@ -240,6 +242,7 @@ class TakeResponse(_message.Message):
     HAS_DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
     CAN_WATCH_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
+    HOLDS_KEYS_FIELD_NUMBER: _builtins.int
     suspect: _builtins.bool
     """The only job in this response may have crashed workers before, and is given up if its lease runs out: run it alone.
     If there is no job, such a job is next: take it with `busy` false. A `batch` never gets this.
@@ -254,6 +257,8 @@ class TakeResponse(_message.Message):
     """always true; clients of 0.21 ask for it"""
     paused: _builtins.bool
     """The queue gives no jobs until it is resumed, although it may have some. Put back those that you have not begun."""
+    holds_keys: _builtins.bool
+    """AGAIN gives up no job that has a key, however often it has failed. See QueueSettings.ordered."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """about 1 MiB at most, or a single one"""
@@ -281,10 +286,11 @@ class TakeResponse(_message.Message):
         has_dead_letter_topic: _builtins.bool = ...,
         can_watch: _builtins.bool = ...,
         paused: _builtins.bool = ...,
+        holds_keys: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "waited", b"waited"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_watch", b"can_watch", "has_dead_letter_topic", b"has_dead_letter_topic", "jobs", b"jobs", "lease", b"lease", "max_deliveries", b"max_deliveries", "paused", b"paused", "queue_id", b"queue_id", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_watch", b"can_watch", "has_dead_letter_topic", b"has_dead_letter_topic", "holds_keys", b"holds_keys", "jobs", b"jobs", "lease", b"lease", "max_deliveries", b"max_deliveries", "paused", b"paused", "queue_id", b"queue_id", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -322,7 +328,7 @@ class Job(_message.Message):
     """1: this is the first"""
     lost_deliveries: _builtins.int
     """How many of these have ended without a settlement. The others are the job's attempts, and AGAIN gives it up at
-    max_deliveries of them.
+    max_deliveries of them, unless it has a key and the queue holds_keys.
     """
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
@@ -538,6 +544,7 @@ class QueueSettings(_message.Message):
     PRIORITIES_FIELD_NUMBER: _builtins.int
     LOWER_PRIORITY_PERCENT_FIELD_NUMBER: _builtins.int
     INCLUDE_PRIORITY_TOPICS_FIELD_NUMBER: _builtins.int
+    DEFAULT_DELIVERIES_NAMED_FIELD_NUMBER: _builtins.int
     max_deliveries: _builtins.int
     """1 to 10000; default: 5"""
     dead_letter_topic: _builtins.str
@@ -545,7 +552,9 @@ class QueueSettings(_message.Message):
     topic that has a dead letter.
     """
     ordered: _builtins.bool
-    """A job waits until those before it in its partition with the same key are settled. It cannot be altered."""
+    """A job waits until those before it in its partition with the same key are settled. One that keeps failing holds its
+    key, unless dead_letter_topic or max_deliveries was named. It can be altered only while no job is open.
+    """
     start: Global___QueueStart.ValueType
     """default: EARLIEST"""
     max_open: _builtins.int
@@ -558,6 +567,10 @@ class QueueSettings(_message.Message):
     """
     include_priority_topics: _builtins.bool
     """Take and Work also give the jobs of topics in `priorities` that the worker has not named, if it may read them."""
+    default_deliveries_named: _builtins.bool
+    """max_deliveries was named although it has its default value. If a request leaves this out, it names the
+    max_deliveries that it sets, unless it is a copy.
+    """
     @_builtins.property
     def lease(self) -> _duration_pb2.Duration:
         """1 s to 12 h; default: 30 s"""
@@ -583,13 +596,16 @@ class QueueSettings(_message.Message):
         priorities: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         lower_priority_percent: _builtins.int | None = ...,
         include_priority_topics: _builtins.bool | None = ...,
+        default_deliveries_named: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_include_priority_topics", b"_include_priority_topics", "_lower_priority_percent", b"_lower_priority_percent", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "include_priority_topics", b"include_priority_topics", "lease", b"lease", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_default_deliveries_named", b"_default_deliveries_named", "_include_priority_topics", b"_include_priority_topics", "_lower_priority_percent", b"_lower_priority_percent", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "default_deliveries_named", b"default_deliveries_named", "include_priority_topics", b"include_priority_topics", "lease", b"lease", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_include_priority_topics", b"_include_priority_topics", "_lower_priority_percent", b"_lower_priority_percent", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "include_priority_topics", b"include_priority_topics", "lease", b"lease", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "priorities", b"priorities", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic", "_default_deliveries_named", b"_default_deliveries_named", "_include_priority_topics", b"_include_priority_topics", "_lower_priority_percent", b"_lower_priority_percent", "_max_deliveries", b"_max_deliveries", "_max_open", b"_max_open", "_ordered", b"_ordered", "_start", b"_start", "dead_letter_topic", b"dead_letter_topic", "default_deliveries_named", b"default_deliveries_named", "include_priority_topics", b"include_priority_topics", "lease", b"lease", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "priorities", b"priorities", "start", b"start", "start_duration", b"start_duration"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__dead_letter_topic: _TypeAlias = _typing.Literal["dead_letter_topic"]  # noqa: Y015
     _WhichOneofArgType__dead_letter_topic: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic"]  # noqa: Y015
+    _WhichOneofReturnType__default_deliveries_named: _TypeAlias = _typing.Literal["default_deliveries_named"]  # noqa: Y015
+    _WhichOneofArgType__default_deliveries_named: _TypeAlias = _typing.Literal["_default_deliveries_named", b"_default_deliveries_named"]  # noqa: Y015
     _WhichOneofReturnType__include_priority_topics: _TypeAlias = _typing.Literal["include_priority_topics"]  # noqa: Y015
     _WhichOneofArgType__include_priority_topics: _TypeAlias = _typing.Literal["_include_priority_topics", b"_include_priority_topics"]  # noqa: Y015
     _WhichOneofReturnType__lower_priority_percent: _TypeAlias = _typing.Literal["lower_priority_percent"]  # noqa: Y015
@@ -604,6 +620,8 @@ class QueueSettings(_message.Message):
     _WhichOneofArgType__start: _TypeAlias = _typing.Literal["_start", b"_start"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__dead_letter_topic) -> _WhichOneofReturnType__dead_letter_topic | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__default_deliveries_named) -> _WhichOneofReturnType__default_deliveries_named | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__include_priority_topics) -> _WhichOneofReturnType__include_priority_topics | None: ...
     @_typing.overload

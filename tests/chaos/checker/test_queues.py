@@ -65,11 +65,20 @@ def test_only_a_done_that_may_have_counted_ends_a_job_without_a_letter(book, act
     assert kinds(book.judge()) == found
 
 
-def test_a_done_without_an_answer_did_not_count_if_the_job_came_again(book):
+@pytest.mark.parametrize(("done", "found"), [(1, set()), (0, {"queue-miscounted"})])
+def test_only_the_totals_show_whether_a_done_without_an_answer_has_counted_late(book, done, found):
     book.jobs(1)
     book.settle(book.take("a", 0, at=10), "done", 11, None)
     book.take("b", 0, at=30, number=2)
-    assert kinds(book.judge()) == {"job-lost"}
+    assert kinds(book.judge(done=done)) == found
+
+
+def test_a_late_done_counts_while_another_worker_holds_the_job(book):
+    book.jobs(1)
+    first, second = book.take("a", 0, at=10), book.take("b", 0, at=21, number=2)
+    book.settle(first, "done", 23)
+    book.settle(second, "done", 24, "gone")
+    assert book.judge().valid
 
 
 def test_a_repeated_done_is_gone(book):
@@ -121,7 +130,7 @@ def test_the_done_of_a_former_lease_counts_too(book):
     first, second = book.take("a", 0, at=10), book.take("b", 0, at=21, number=2)
     book.settle(second, "done", 22)
     book.settle(first, "done", 23)
-    assert kinds(book.judge()) == {"job-settled-twice", "job-held-twice"}
+    assert kinds(book.judge()) == {"job-settled-twice"}
 
 
 @pytest.mark.parametrize(("offset", "value"), [(0, 7), (5, 105)])

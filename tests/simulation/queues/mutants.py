@@ -228,7 +228,7 @@ MUTANTS = [
         "a lowered limit is not seen",
         "53",
         "a waiting record is given although it has had all deliveries that the queue now allows",
-        (QueuePartition, "_first_of", " or entry.deliveries >= self.queue.info.settings.max_deliveries", ""),
+        (QueuePartition, "_first_of", "entry.deliveries >= most", "False"),
         first_seed=1,
     ),
     _mutant(

@@ -52,6 +52,8 @@ def changed(settings: QueueSettings, steps: Iterable[tuple[str, str | None]]) ->
     defaults = values_of(SHARE_DEFAULTS)
     for name, value in steps:
         settings = _with(settings, name, defaults.get(name) if value is None else value.strip())
+        if name == DELIVERIES:
+            settings = settings._replace(default_deliveries_named=value is not None)
         if problem := settings_problem(settings):
             raise _invalid(name, problem)
     return settings

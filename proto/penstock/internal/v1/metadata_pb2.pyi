@@ -3095,12 +3095,15 @@ class AlterQueue(_message.Message):
     DELETE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     IS_EXEMPT_FROM_QUOTA_FIELD_NUMBER: _builtins.int
+    CHANGES_ORDER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     queue_epoch: _builtins.int
     """0: there was none"""
     delete: _builtins.bool
     is_exempt_from_quota: _builtins.bool
     """by a restore or a mirror"""
+    changes_order: _builtins.bool
+    """from feature level 26: `ordered` may differ from what it was"""
     @_builtins.property
     def settings(self) -> Global___StoredQueueSettings:
         """all settings, not only the changed ones"""
@@ -3113,10 +3116,11 @@ class AlterQueue(_message.Message):
         delete: _builtins.bool = ...,
         settings: Global___StoredQueueSettings | None = ...,
         is_exempt_from_quota: _builtins.bool = ...,
+        changes_order: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete", b"delete", "is_exempt_from_quota", b"is_exempt_from_quota", "name", b"name", "queue_epoch", b"queue_epoch", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes_order", b"changes_order", "delete", b"delete", "is_exempt_from_quota", b"is_exempt_from_quota", "name", b"name", "queue_epoch", b"queue_epoch", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3141,6 +3145,7 @@ class StoredQueueSettings(_message.Message):
     INCLUDE_PRIORITY_TOPICS_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
     IS_PAUSE_COPIED_FIELD_NUMBER: _builtins.int
+    DEFAULT_DELIVERIES_NAMED_FIELD_NUMBER: _builtins.int
     lease_ms: _builtins.int
     max_deliveries: _builtins.int
     dead_letter_topic: _builtins.str
@@ -3158,6 +3163,8 @@ class StoredQueueSettings(_message.Message):
     """From feature level 25:"""
     is_pause_copied: _builtins.bool
     """by a mirror"""
+    default_deliveries_named: _builtins.bool
+    """From feature level 26:"""
     @_builtins.property
     def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptQueueSetting]:
         """by name"""
@@ -3186,10 +3193,11 @@ class StoredQueueSettings(_message.Message):
         include_priority_topics: _builtins.bool = ...,
         paused: _builtins.bool = ...,
         is_pause_copied: _builtins.bool = ...,
+        default_deliveries_named: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_host", b"dead_letter_host", "dead_letter_topic", b"dead_letter_topic", "dead_letter_user", b"dead_letter_user", "include_priority_topics", b"include_priority_topics", "is_pause_copied", b"is_pause_copied", "kept", b"kept", "lease_ms", b"lease_ms", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "paused", b"paused", "priorities", b"priorities", "start", b"start", "start_duration_ms", b"start_duration_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_host", b"dead_letter_host", "dead_letter_topic", b"dead_letter_topic", "dead_letter_user", b"dead_letter_user", "default_deliveries_named", b"default_deliveries_named", "include_priority_topics", b"include_priority_topics", "is_pause_copied", b"is_pause_copied", "kept", b"kept", "lease_ms", b"lease_ms", "lower_priority_percent", b"lower_priority_percent", "max_deliveries", b"max_deliveries", "max_open", b"max_open", "ordered", b"ordered", "paused", b"paused", "priorities", b"priorities", "start", b"start", "start_duration_ms", b"start_duration_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

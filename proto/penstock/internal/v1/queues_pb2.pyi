@@ -305,7 +305,7 @@ Global___AttachTopicsRequest: _TypeAlias = AttachTopicsRequest  # noqa: Y015
 
 @_typing.final
 class ConfirmPauseRequest(_message.Message):
-    """Asks a coordinator to commit a step with this metadata or later, which has a pause of the queue."""
+    """Asks a coordinator to commit a step with this metadata or later, which has a pause of the queue or its new order."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -445,11 +445,19 @@ class QueueHolds(_message.Message):
     HOLDS_FIELD_NUMBER: _builtins.int
     DELETION_FIELD_NUMBER: _builtins.int
     JOBS_IN_LETTERS_FIELD_NUMBER: _builtins.int
+    LETTERS_FIELD_NUMBER: _builtins.int
+    UNWRITTEN_LETTERS_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     committed: _builtins.bool
     """answer through a step, so that the state is a committed one"""
     jobs_in_letters: _builtins.int
-    """for a request without either: retried jobs that have no record"""
+    """For a request without either, what ties the queue to its dead-letter topics:
+    retried jobs that have no record
+    """
+    letters: _builtins.int
+    """neither retried nor dropped"""
+    unwritten_letters: _builtins.int
+    """addressed to a topic that exists"""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -469,10 +477,12 @@ class QueueHolds(_message.Message):
         holds: _abc.Iterable[Global___RecordHold] | None = ...,
         deletion: Global___RecordHold | None = ...,
         jobs_in_letters: _builtins.int = ...,
+        letters: _builtins.int = ...,
+        unwritten_letters: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["deletion", b"deletion"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "deletion", b"deletion", "holds", b"holds", "jobs_in_letters", b"jobs_in_letters", "queue", b"queue", "topic_ids", b"topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "deletion", b"deletion", "holds", b"holds", "jobs_in_letters", b"jobs_in_letters", "letters", b"letters", "queue", b"queue", "topic_ids", b"topic_ids", "unwritten_letters", b"unwritten_letters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -682,6 +692,9 @@ class QueueLogEntries(_message.Message):
     SUSPECT_LIMIT_FIELD_NUMBER: _builtins.int
     LETTERS_FIELD_NUMBER: _builtins.int
     SUSPECT_TURN_FIELD_NUMBER: _builtins.int
+    FIRST_LEASE_FIELD_NUMBER: _builtins.int
+    LOST_BY_FIELD_NUMBER: _builtins.int
+    IS_DONE_FIELD_NUMBER: _builtins.int
     deliveries: _builtins.int
     """without the lost ones"""
     has_expired: _builtins.bool
@@ -698,13 +711,16 @@ class QueueLogEntries(_message.Message):
     """see Entry.limit"""
     suspect_turn: _builtins.int
     """see Entry.turn"""
+    first_lease: _builtins.bytes
+    """For a late DONE (rule 49). A node before 0.23 drops them, and the job then runs again, as it always did there."""
+    is_done: _builtins.bool
     @_builtins.property
     def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def sizes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def key_hashes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """none: all are 0"""
+        """none: the queue was not ordered when they were opened"""
 
     @_builtins.property
     def append_times_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
@@ -714,6 +730,8 @@ class QueueLogEntries(_message.Message):
     def parcel(self) -> Global___QueueLogParcel: ...
     @_builtins.property
     def letters(self) -> Global___QueueLogLetters: ...
+    @_builtins.property
+    def lost_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -734,10 +752,13 @@ class QueueLogEntries(_message.Message):
         suspect_limit: _builtins.int = ...,
         letters: Global___QueueLogLetters | None = ...,
         suspect_turn: _builtins.int = ...,
+        first_lease: _builtins.bytes = ...,
+        lost_by: _abc.Iterable[_builtins.str] | None = ...,
+        is_done: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "letters", b"letters", "parcel", b"parcel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "backoff_ms", b"backoff_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "is_dated", b"is_dated", "key_hashes", b"key_hashes", "lease", b"lease", "letters", b"letters", "lost_deliveries", b"lost_deliveries", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect", "suspect_limit", b"suspect_limit", "suspect_turn", b"suspect_turn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "backoff_ms", b"backoff_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "first_lease", b"first_lease", "has_expired", b"has_expired", "is_dated", b"is_dated", "is_done", b"is_done", "key_hashes", b"key_hashes", "lease", b"lease", "letters", b"letters", "lost_by", b"lost_by", "lost_deliveries", b"lost_deliveries", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect", "suspect_limit", b"suspect_limit", "suspect_turn", b"suspect_turn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

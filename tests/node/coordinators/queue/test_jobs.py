@@ -102,7 +102,7 @@ def test_rule_48_an_operator_ends_only_the_lease_of_the_worker_that_was_named():
     again = stand.take(worker="bob")
     assert [(job.offset, job.deliveries) for job in again.jobs] == [(0, 2)]
     assert change(stand, "release", 0, worker="ada") == [("leased", False)]
-    assert stand.settle(taken) == [LOST, GONE]
+    assert stand.settle(taken, AGAIN) == [LOST, GONE]
     assert stand.settle(again, EXTEND, worker="bob") == [OK]
 
 

@@ -88,7 +88,8 @@ def test_rule_49_only_the_present_lease_counts():
     stand.replace_coordinator()
     second = stand.take()
     assert second.lease > first.lease
-    assert (stand.settle(first), stand.settle(second)) == ([LOST], [OK])
+    assert [stand.settle(first, action) for action in (AGAIN, GIVE_UP, EXTEND, UNTOUCHED)] == [[LOST]] * 4
+    assert stand.settle(second) == [OK]
 
 
 def test_rule_49_a_lease_of_a_later_coordinator_is_not_judged():
