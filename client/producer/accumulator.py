@@ -221,6 +221,8 @@ class RecordAccumulator:
         self.live: dict[PendingBatch, None] = {}
         """Batches that are not released yet, the oldest first."""
         self._monotonic_ms = monotonic_ms
+        self.delivery_now_ms: Callable[[], int] | None = None
+        """The clock of the batches' deadlines, if that is another one than `monotonic_ms`."""
         self.buffer_bytes = limits.buffer_bytes
 
     def fit(self, lane: PartitionBatchQueue, max_batch_bytes: int) -> None:
@@ -410,7 +412,8 @@ class RecordAccumulator:
         """Close the lane's open batch, and begin a new one."""
         self.close(lane)
         now_ms = self._monotonic_ms()
-        batch = PendingBatch(self, lane, now_ms, now_ms + self.limits.delivery_timeout_ms, timestamp_ms)
+        begun_ms = now_ms if self.delivery_now_ms is None else self.delivery_now_ms()
+        batch = PendingBatch(self, lane, now_ms, begun_ms + self.limits.delivery_timeout_ms, timestamp_ms)
         lane.open = batch
         self.lingering[lane] = None
         self.live[batch] = None

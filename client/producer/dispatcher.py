@@ -33,6 +33,7 @@ from penstock.client.network.session import ClientSession
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RecordAccumulator, Waiter
 from penstock.client.producer.catch_up import CatchUp
 from penstock.client.producer.deliveries import NoLingerCallback
+from penstock.client.producer.delivery_clock import DeliveryClock
 from penstock.client.producer.first_burst import FirstBurst
 from penstock.client.producer.held_records import Held, HeldRecord, MetadataWaitQueue
 from penstock.client.producer.ledger import RecordLedger, SingleRecord
@@ -180,11 +181,17 @@ class BatchDispatcher:
         self._streams: dict[str, LeaderProduceStream] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._ids = ProducerIdRequester(session, self._adopted, self._without_id)
+        self._delivery_clock = DeliveryClock(
+            self.now_ms, config.delivery_timeout_ms, lambda: bool(accumulator.live or self.held.bytes_held)
+        )
+        accumulator.delivery_now_ms = self._delivery_clock.now_ms
+        self._stopped_ms = 0
+        """For how long the delivery clock had stood still when the deadlines were last checked."""
         # If a transaction's first burst waited, a bad record would find batches in flight, whose outcome is unknown.
         self.held = MetadataWaitQueue(
             session.metadata,
             self,
-            session.clock,
+            self._delivery_clock,
             config.buffer_bytes,
             config.delivery_timeout_ms,
             awaits_first=not config.is_transactional,
@@ -356,6 +363,7 @@ class BatchDispatcher:
         self._session.connections.is_disowned = self.held.is_closed = True
         for stream in self._streams.values():
             stream.disown()
+        self._delivery_clock.close()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -378,6 +386,7 @@ class BatchDispatcher:
         await self.held.close()
         await end_tasks(self._tasks)
         self._fail(error)
+        self._delivery_clock.close()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -612,8 +621,9 @@ class BatchDispatcher:
 
     def _expire(self, now_ms: float) -> None:
         """Fail the batches whose delivery timeout is over, and look after streams that are silent or unreachable."""
-        live = self._accumulator.live
-        overdue = {batch.lane for batch in live if batch.deadline_ms <= now_ms}
+        live, stopped_before_ms = self._accumulator.live, self._stopped_ms
+        self._stopped_ms = self._delivery_clock.stopped_ms()
+        overdue = {batch.lane for batch in live if batch.deadline_ms <= now_ms - self._stopped_ms}
         for lane in dict.fromkeys(batch.lane for batch in live):
             if not isinstance(lane, PartitionSendQueue):
                 continue
@@ -624,15 +634,17 @@ class BatchDispatcher:
             if (route := self._known.get(lane.topic)) is not None and route.sticky is lane:
                 route.leave_if_failing()
         for stream in self._streams.values():
+            stream.was_blocked(self._stopped_ms - stopped_before_ms)
             if stream.silence_ms() > self._config.request_timeout_ms + UNANSWERED_GRACE_MS:
                 stream.break_off()
             elif stream.is_stuck(STUCK_MS):
                 self._session.metadata.refresh_soon()
 
     def _expire_lane(self, lane: PartitionSendQueue, now_ms: float) -> None:
-        if lane.open is not None and lane.open.deadline_ms <= now_ms:
+        if lane.open is not None and lane.open.deadline_ms <= now_ms - self._stopped_ms:
             self._accumulator.close(lane)
-        if settled := lane.window.expire(now_ms, None if lane.stream is None else lane.stream.hindrance()):
+        trouble = None if lane.stream is None else lane.stream.hindrance()
+        if settled := lane.window.expire(now_ms, trouble, self._stopped_ms):
             self._after(lane, settled)
 
     # -- leaders

@@ -10,11 +10,11 @@ from collections import deque
 from functools import partial
 from typing import Protocol, TypeAlias
 
-from penstock.client.clock import Clock
-from penstock.client.errors import BufferFullError, RecordTooLargeError, RequestTimeoutError
+from penstock.client.errors import BufferFullError, RecordTooLargeError, RequestTimeoutError, is_retriable
 from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.metadata import MetadataUpdater
 from penstock.client.producer.accumulator import RECORD_OVERHEAD, Waiter
+from penstock.client.producer.delivery_clock import DeliveryClock
 from penstock.client.producer.futures import forget_frames
 from penstock.client.producer.ledger import SingleRecord
 from penstock.client.producer.partitioner import TopicPartitioner
@@ -92,7 +92,7 @@ class MetadataWaitQueue:
         self,
         metadata: MetadataUpdater,
         dependencies: MetadataWaitQueueOwner,
-        clock: Clock,
+        clock: DeliveryClock,
         limit_bytes: int,
         timeout_ms: int,
         *,
@@ -138,7 +138,7 @@ class MetadataWaitQueue:
         self.bytes_held += size
         if self.full_at_bytes != sys.maxsize:
             self.full_at_bytes += RECORD_MEMORY - RECORD_OVERHEAD  # only its size on the wire counts
-        held = HeldRecord(record, self._clock.monotonic_ms() + self._timeout_ms)
+        held = HeldRecord(record, self._clock.now_ms() + self._timeout_ms)
         self._records.setdefault(topic, deque()).append(held)
         if topic not in self._tasks:
             self._look_up(topic)
@@ -166,7 +166,7 @@ class MetadataWaitQueue:
 
     def _set_timer(self, topic: str) -> None:
         self._stop_timer(topic)
-        left_ms = self._records[topic][0].deadline_ms + GRACE_MS - self._clock.monotonic_ms()
+        left_ms = self._records[topic][0].deadline_ms + GRACE_MS - self._clock.now_ms()
         self._timers[topic] = asyncio.get_running_loop().call_later(max(1, left_ms) / 1000, self._expire, topic)
 
     def _stop_timer(self, topic: str) -> None:
@@ -176,7 +176,7 @@ class MetadataWaitQueue:
     def _expire(self, topic: str) -> None:
         """Fail the records whose time is over, whatever the topic's task waits for. End that if none is left."""
         text = f"not sent within the delivery timeout: it has waited for the metadata of {topic!r}, or for memory"
-        while (held := self._records.get(topic)) and held[0].deadline_ms + GRACE_MS <= self._clock.monotonic_ms():
+        while (held := self._records.get(topic)) and held[0].deadline_ms + GRACE_MS <= self._clock.now_ms():
             self._refuse_first(topic, RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text))
         if self._records.get(topic):
             self._set_timer(topic)
@@ -221,18 +221,34 @@ class MetadataWaitQueue:
 
     async def _resolve(self, topic: str) -> None:
         try:
-            known = await self._metadata.topic(topic, self._timeout_ms)
-            self._metadata.catalog.check_own_addresses()
-            # `fields[4]` is the partition that the application has chosen, if any.
-            if any((held.fields[4] or 0) >= len(known.partitions) for held in self._records.get(topic, ())):
-                known = await self._metadata.newest_topic(topic, self._timeout_ms)  # the partition may be new
-            route = self._dependencies.begin_route(known)
+            route = self._dependencies.begin_route(await self._find_despite_blocks(topic))
             await self._hand_over(topic, route)
         except Exception as error:  # noqa: BLE001 - each record must get a result
             self._refuse(topic, refusal_of(error))
         finally:
             self._tasks.pop(topic, None)
             self._awaited.discard(topic)
+
+    async def _find_despite_blocks(self, topic: str) -> CachedTopicMetadata:
+        """Repeat a lookup whose time has run out while the clock of the records stood still."""
+        timeout_ms = self._timeout_ms
+        while True:
+            stopped_ms = self._clock.stopped_ms()
+            try:
+                return await self._find(topic, timeout_ms)
+            except PenstockError as error:
+                held = self._records.get(topic)
+                timeout_ms = held[0].deadline_ms - self._clock.now_ms() if held else 0
+                if not is_retriable(error) or self._clock.stopped_ms() == stopped_ms or timeout_ms <= 0:
+                    raise
+
+    async def _find(self, topic: str, timeout_ms: int) -> CachedTopicMetadata:
+        known = await self._metadata.topic(topic, timeout_ms)
+        self._metadata.catalog.check_own_addresses()
+        # `fields[4]` is the partition that the application has chosen, if any.
+        if any((held.fields[4] or 0) >= len(known.partitions) for held in self._records.get(topic, ())):
+            return await self._metadata.newest_topic(topic, timeout_ms)  # the partition may be new
+        return known
 
     async def _hand_over(self, topic: str, route: TopicPartitioner) -> None:
         while held := self._records.get(topic):  # looked up each time: `refuse_all` may have taken them meanwhile

@@ -182,7 +182,7 @@ class LeaderProduceStream:
         """The time until which the server does not read, because this client exceeds a quota."""
         self._quota = ""
         self._heard_ms = -math.inf
-        """When the server last sent anything. A busy server keeps doing so while requests are queued."""
+        """When the server last sent anything, or may have. A busy one keeps doing so while requests are queued."""
         self._in_line_ms = -math.inf
         """When the server last reported that a request is queued."""
         self._served = False
@@ -216,6 +216,11 @@ class LeaderProduceStream:
         """Return for how long an answer is due and the server has sent nothing at all."""
         oldest_ms = self.oldest_attempt_ms()
         return 0.0 if oldest_ms is None else self._clock.monotonic_ms() - max(oldest_ms, self._heard_ms)
+
+    def was_blocked(self, blocked_ms: int) -> None:
+        """Take a block of the event loop off the silence: the answer may have come meanwhile, and lie unread."""
+        if (silence_ms := self.silence_ms()) > 0:
+            self._heard_ms = self._clock.monotonic_ms() - max(0, silence_ms - blocked_ms)
 
     def is_stuck(self, late_ms: int) -> bool:
         """Return whether an answer is `late_ms` late without an explanation. Then other brokers are asked who leads.
@@ -307,13 +312,13 @@ class LeaderProduceStream:
             await self._wake.wait()
             if channel.is_behind:  # a batch that is written to a closed connection would have an unknown outcome
                 await let_loop_run()
-                if call.done():
-                    return
             self._wake.clear()
-            while self._dirty and not self._is_disowned and self._may_send() and (request := self._collect()):
+            while not call.done() and (request := self._next_request()):
                 await call.write(request)
                 if not self._acked:
                     self._all_written()
+            if call.done():  # the lanes that are still marked go to the next call
+                return
             if self._finishing:
                 await call.done_writing()
                 return
@@ -361,6 +366,9 @@ class LeaderProduceStream:
         self._take_all()
         for attempt, lane in written:
             self._owner.written(lane, attempt)
+
+    def _next_request(self) -> bytes | None:
+        return self._collect() if self._dirty and not self._is_disowned and self._may_send() else None
 
     def _may_send(self) -> bool:
         """Return whether the last request was answered, or HOLD_MS are over. If not, wake the writer then."""

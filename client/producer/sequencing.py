@@ -252,17 +252,22 @@ class InFlightBatchWindow(Generic[B, A]):
         self.retry_at_ms = 0.0
         self._backoff.reset()
 
-    def expire(self, now_ms: float, trouble: PenstockError | None = None) -> list[BatchSendResult[B, A]]:
-        """Give up the batches whose deadline is over. Return the results. `trouble` says why nothing can be sent."""
-        settled, trouble = [], trouble or self._refusal
-        for flight in [flight for flight in self.flights if flight.batch.deadline_ms <= now_ms]:
+    def expire(
+        self, now_ms: float, trouble: PenstockError | None = None, stopped_ms: int = 0
+    ) -> list[BatchSendResult[B, A]]:
+        """Give up the batches whose deadline is over. Return the results. `trouble` says why nothing can be sent.
+
+        The clock of the deadlines is `stopped_ms` behind `now_ms`.
+        """
+        settled, trouble, over_ms = [], trouble or self._refusal, now_ms - stopped_ms
+        for flight in [flight for flight in self.flights if flight.batch.deadline_ms <= over_ms]:
             settled.append(
                 self._given_up(
                     flight, _timeout("not acknowledged within the delivery timeout", flight.error or trouble)
                 )
             )
             self._pause(now_ms)
-        while self._closed and self._closed[0].deadline_ms <= now_ms:
+        while self._closed and self._closed[0].deadline_ms <= over_ms:
             settled.append(
                 BatchSendResult(self._closed.popleft(), None, _timeout("not sent within the delivery timeout", trouble))
             )

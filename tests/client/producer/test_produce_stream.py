@@ -122,7 +122,7 @@ async def test_an_answer_that_does_not_come_holds_up_nobody_for_long(bench: Benc
 async def test_no_timer_ends_the_wait_for_an_answer_unless_a_batch_waits() -> None:
     bench, written = Bench(2), asyncio.Queue[bytes]()
     writer = asyncio.create_task(
-        bench.stream._write(SimpleNamespace(write=written.put), SimpleNamespace(is_behind=False))
+        bench.stream._write(SimpleNamespace(write=written.put, done=bool), SimpleNamespace(is_behind=False))
     )
     bench.due(bench.lanes[0])
     await written.get()
@@ -133,6 +133,24 @@ async def test_no_timer_ends_the_wait_for_an_answer_unless_a_batch_waits() -> No
     bench.clock.now_ms += HOLD_MS
     await written.get()
     await end_tasks([writer])
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+async def test_a_call_that_has_ended_gets_no_batch_and_the_next_call_does(writes: int) -> None:
+    """Without idempotence that batch would have an unknown outcome, although nothing was sent."""
+    bench, written = Bench(2), []
+
+    async def write(request: bytes) -> None:
+        written.append(request)
+        bench.stream._take(1)
+        bench.due(bench.lanes[1])
+
+    bench.due(bench.lanes[0])
+    call = SimpleNamespace(write=write, done=lambda: len(written) >= writes)
+    await asyncio.wait_for(bench.stream._write(call, SimpleNamespace(is_behind=False)), 60)
+    assert (len(written), bench.stream._take_all()) == (writes, [])
+    assert bench.stream._wake.is_set()
+    assert bench.collect() == [writes]
 
 
 async def test_what_waits_goes_when_the_request_is_lost_or_its_lanes_have_gone(bench: Bench) -> None:

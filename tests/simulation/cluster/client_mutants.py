@@ -43,7 +43,7 @@ def _refusals_are_final(self: Any, attempt: int, error: PenstockError, now_ms: f
     return [BatchSendResult(flight.batch, None, error)]
 
 
-def _never_given_up(self: Any, now_ms: float, trouble: PenstockError | None = None) -> list[Any]:
+def _never_given_up(self: Any, now_ms: float, trouble: PenstockError | None = None, stopped_ms: int = 0) -> list[Any]:
     return []
 
 

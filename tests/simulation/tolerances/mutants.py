@@ -102,7 +102,7 @@ MUTANTS = [
         "25",
         "a record fails 600 ms after its delivery timeout",
         (scenes.a_producer_that_is_cut_off, "ClientFault"),
-        Edit(InFlightBatchWindow, "expire", "deadline_ms <= now_ms", "deadline_ms + 600 <= now_ms", times=2),
+        Edit(InFlightBatchWindow, "expire", "deadline_ms <= over_ms", "deadline_ms + 600 <= over_ms", times=2),
     ),
     _mutant(
         "a node serves a third longer",
