@@ -23,7 +23,7 @@ KEY_LIFE = 9
 """A key is written a few times and then never again; it often ends with a tombstone."""
 TOMBSTONES = 0.35
 SETTLE_GRACE_S = 0.25
-"""A record is settled at most so long after its delivery timeout, or after its process stood still beyond that."""
+"""A record is settled at most so long after its delivery timeout."""
 ONE_RECORD_BYTES = 64
 """A batch of this size may have room for only one record."""
 BACKLOG_S = 15.0
@@ -77,6 +77,7 @@ class ProducingClient(ClientProcess):
         self._commit_s = commit_s
         self._given = options
         self._count = 0
+        self._paused_before: dict[bytes, float] = {}
         self._open: dict[bytes, Sent] = {}
         """Not settled yet, oldest first."""
 
@@ -120,6 +121,7 @@ class ProducingClient(ClientProcess):
         sent = Sent(self.name, value, topic, partition, producer.config.acks, self._idempotent, self.now)
         self.history.sent.append(sent)
         self._open[value] = sent
+        self._paused_before[value] = self.loop.paused_s
         request_id = value.decode() if self._with_ids and self._idempotent and rng.random() < 0.5 else None
         told = functools.partial(self._told, producer, sent)
         while True:
@@ -135,7 +137,7 @@ class ProducingClient(ClientProcess):
                 )
             except BufferFullError:
                 await producer.wait_for_room()
-                sent.began = self.now
+                sent.began, self._paused_before[value] = self.now, self.loop.paused_s
             except PenstockError as error:
                 self._told(producer, sent, None, error)
                 return
@@ -172,7 +174,9 @@ class ProducingClient(ClientProcess):
             self.fault(f"{oldest.value!r}, sent at {oldest.began:.3f}, is not settled")
 
     def _is_overdue(self, producer: Producer, sent: Sent) -> bool:
-        due = max(sent.began + producer.config.delivery_timeout_ms / 1000, self.loop.paused_until)
+        """The time in which the process was paused does not count."""
+        paused_s = self.loop.paused_s - self._paused_before[sent.value]
+        due = sent.began + producer.config.delivery_timeout_ms / 1000 + paused_s
         return self.now > due + SETTLE_GRACE_S
 
     async def _close(self, producer: Producer) -> None:

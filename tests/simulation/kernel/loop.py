@@ -80,6 +80,8 @@ class SimLoop(_Base):
         self.name = name
         self.offset = offset
         self.paused_until = 0.0
+        self.paused_s = 0.0
+        """The length of all pauses so far, with the whole of the present one."""
         self.after_turn: Callable[[], None] | None = None
         """Called after each turn, outside the loop."""
         self.errors: list[dict[str, Any]] = []
@@ -105,6 +107,7 @@ class SimLoop(_Base):
 
     def pause(self, until: float) -> None:
         """Run nothing before a time of the world, as a stopped process; what is due then runs late."""
+        self.paused_s += max(0.0, until - max(self.paused_until, self._scheduler.now))
         self.paused_until = max(self.paused_until, until)
 
     # ---- what asyncio needs
