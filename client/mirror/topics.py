@@ -10,13 +10,14 @@ import contextlib
 import json
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
 from itertools import takewhile
 
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.admin.topic_config import ConfigValue, config_message, names_of_none
+from penstock.client.admin.topic_config import config_of as settings_of
 from penstock.client.admin.topic_requests import topic_of
 from penstock.client.backup.plans import letter_topics
 from penstock.client.copying.replicas import factor_of_copy, factor_to_name, min_insync_of_copy, present_factor
@@ -35,6 +36,7 @@ from penstock.protocol.mirror_setting import (
     MirrorOrigin,
     MirrorSetting,
 )
+from penstock.protocol.retention_limits import UNCONFIRMED_LOSS, loses_events
 from penstock.protocol.retention_pause import RETENTION_PAUSED
 from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
@@ -89,6 +91,8 @@ class TopicSelection:
     """Settings that replace those of the source."""
     replication_factor: int | None = None
     """With None, see `factor_of_copy`."""
+    may_lose_events: bool = False
+    """`config` may delete or compact the records of an uncompacted topic with key_index."""
 
     def __post_init__(self) -> None:
         """Check the selection. Raises MirrorError and InvalidRequestError."""
@@ -264,7 +268,7 @@ def plan_topics(
     renamed_to = {new: old for old, new in selection.renames.items()}
     plans = []
     for source_name in sorted(filter(selection.wants, cluster.topics.keys() | already_copied)):
-        name, source = selection.name_here(source_name), cluster.topics.get(source_name)
+        name, source = selection.name_here(source_name), _with_its_events(cluster.topics.get(source_name), selection)
         here = present.get(name)
         if here is not None and source_name in already_copied:
             stop = stop_of_topic(cluster, origins[name])
@@ -282,8 +286,22 @@ def plan_topics(
             note = f"topic {source_name} is left out: topic {renamed_to[name]} gets the name {name} here"
             plans.append(TopicPlan(TopicAction.TAKEN, name, source, note=note))
         else:
-            plans.append(_plan_new(name, cluster.topics[source_name], selection))
+            plans.append(_plan_new(name, source or cluster.topics[source_name], selection))
     return sorted(plans, key=lambda plan: plan.name)
+
+
+def _with_its_events(source: SourceTopic | None, selection: TopicSelection) -> SourceTopic | None:
+    """Give an event store a problem if the operator's settings would take records from its copy, unconfirmed."""
+    if source is None or source.problem or not (source.config.key_index and selection.config):
+        return source
+    present, planned = _settings(source.config), _settings(config_of(source, selection, 1))
+    is_refused = not selection.may_lose_events and loses_events(present, planned)
+    return replace(source, problem=UNCONFIRMED_LOSS) if is_refused else source
+
+
+def _settings(config: pb.TopicConfig) -> dict[str, object]:
+    settings = asdict(settings_of(config))
+    return settings if config.cleanup_policy else settings | {"cleanup_policy": "delete"}
 
 
 def uncopied_topics(cluster: SourceCluster, present: Mapping[str, TargetTopic]) -> list[str]:

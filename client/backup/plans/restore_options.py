@@ -36,6 +36,8 @@ class RestoreOptions:
     """Without `with_metadata`, restore the subjects of the schemas that the records name."""
     ignores_schema_ids: bool = False
     """Restore records whatever their schema ids mean in the cluster."""
+    may_lose_events: bool = False
+    """`config` may delete or compact the records of an uncompacted topic with key_index."""
 
     def words_for(self, topic: str, config: Mapping[str, str]) -> str:
         """Return the command line's options that restore only this topic of the backup, with this `config`."""

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import copy
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -73,6 +73,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
+from penstock.protocol.retention_limits import UNCONFIRMED_LOSS, loses_events
 from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topology import ClusterTopology
 from penstock.protocol.wording import some
@@ -319,7 +320,8 @@ class RestoreJob:
                 risk = at_risk(target, skips_damaged=options.skips_damaged)
                 changes = changes_for(target.name, options.config)
                 config = with_damage(lineage_config(target.topic), risk) | {**changes, "restoring": mark}
-                await self._cluster.alter_topic(target.name, config, validate_only=validate_only)
+                altered = await self._cluster.alter_topic(target.name, config, validate_only=validate_only)
+                _check_events(target, altered, options)
 
     def _record_step(self, restore: _Restore) -> _Step:
         options, cluster_uuid = restore.options, ""
@@ -433,6 +435,7 @@ class RestoreJob:
                 name, len(topic.partitions), named, config, validate_only=validate_only
             )
             if validate_only:
+                _check_events(target, created, options)
                 self.result.notes += _lifted_notes(target, created)
 
     # ---- records
@@ -591,6 +594,14 @@ async def _schema_ids(restore: _Restore, saved: MetadataEntries, wanted: Collect
         own = {one for (subject, _), one in saved.versions.items() if subject in subjects}
         unread |= {one: topic.name for one in wanted if one in own or (not own and topic.name in used.values())}
     return unread | used
+
+
+def _check_events(target: TopicToRestore, planned: TopicDescription, options: RestoreOptions) -> None:
+    """Refuse settings of the operator that would take records from an event store."""
+    settings = asdict(planned.config)
+    saved = {**settings, "key_index": False, **target.topic.config}  # a backup leaves key_index out if it is off
+    if options.config and not options.may_lose_events and loses_events(saved, settings):
+        raise BackupError(f"topic {target.name}: {UNCONFIRMED_LOSS}")
 
 
 def _lifted_notes(target: TopicToRestore, created: TopicDescription) -> list[str]:

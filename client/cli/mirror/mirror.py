@@ -56,7 +56,7 @@ app = typer.Typer(
 )
 
 
-@command(app, "run", "bootstrap", "timeout", "dry_run")
+@command(app, "run", "bootstrap", "timeout", "dry_run", "yes")
 @with_source
 def run(  # noqa: PLR0913  the options of the command
     settings: Settings,
@@ -107,7 +107,7 @@ def run(  # noqa: PLR0913  the options of the command
     """
     renames, changes = renames_option(rename), pairs_option(config, "--config")
     try:
-        selection = TopicSelection(topics or (), exclude or (), renames, changes, replication_factor)
+        selection = TopicSelection(topics or (), exclude or (), renames, changes, replication_factor, settings.yes)
     except (MirrorError, InvalidRequestError) as error:
         raise typer.BadParameter(getattr(error, "message", str(error))) from None
     chosen_groups = groups_option(group, exclude_group, with_groups=groups)

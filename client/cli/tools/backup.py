@@ -501,6 +501,7 @@ def restore(  # noqa: PLR0913  the options of the command
         forces_access=bool(metadata),
         with_needed_schemas=metadata is None,
         ignores_schema_ids=ignore_schema_ids,
+        may_lose_events=settings.yes,
     )
     pace, search = pace_of(rate), before_option(before, name)
 
@@ -580,7 +581,7 @@ def _losses(result: RestoreProgress) -> list[str]:
 
 def register_restore(app: typer.Typer) -> None:
     """Add the command to `penstock backup`."""
-    command(app, "restore", "bootstrap", "timeout", "dry_run")(restore)
+    command(app, "restore", "bootstrap", "timeout", "dry_run", "yes")(restore)
 
 
 def pairs_option(texts: list[str] | None, option: str) -> dict[str, str]:

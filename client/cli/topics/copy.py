@@ -5,7 +5,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from hashlib import blake2b
 from typing import Annotated, Any, cast
 
@@ -39,6 +39,7 @@ from penstock.client.copying.gaps import GROUP_PREFIX, CopyGaps, lost_in
 from penstock.client.copying.retention import has_overdue
 from penstock.client.producer.options import CompressionName
 from penstock.protocol.printable import command_line
+from penstock.protocol.retention_limits import WRONG_STATES, loses_events
 
 _SHOWN_NAME = 100
 """How many characters of a topic's name go into the group's name, which may have at most 249."""
@@ -123,8 +124,12 @@ async def _prepare(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoin
 
 
 async def _check_retention(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoints) -> None:
-    """Ask before copying into a topic whose retention deletes at once what the source keeps."""
+    """Ask before copying into a topic whose retention deletes at once what the source keeps, or ever its events."""
     source, target = endpoints.source, endpoints.target
+    if loses_events(asdict(source.config), asdict(target.config)):
+        text = f"{target.name} deletes or compacts records that {source.name} keeps, so {WRONG_STATES}."
+        confirm(settings, f"{text} Copy nevertheless?")
+        return
     # A share of the target's bytes for each of the source's partitions.
     share = -(-target.config.retention_bytes * len(target.partitions) // len(source.partitions))
     limited = replace(source.config, cleanup_policy="delete", retention_bytes=share, mirror="", restoring="")

@@ -3,7 +3,7 @@
 The estimate is an upper bound. It reads no records, and only asks the leaders for offsets and sizes.
 """
 
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from math import inf
 from typing import Any, NamedTuple
 
@@ -14,7 +14,7 @@ from penstock.client.cli.topics.readers import RecordDeletion
 from penstock.client.clock import SystemClock
 from penstock.client.places import Place
 from penstock.protocol.limits import MAX_DURATION_MS
-from penstock.protocol.retention_limits import RetentionLimits
+from penstock.protocol.retention_limits import WRONG_STATES, RetentionLimits, is_event_store, loses_events
 
 MARGIN_MS = 60_000
 """Records that expire within this time count too, because an answer takes a while and clocks differ."""
@@ -36,6 +36,12 @@ def _cutoff_ms(age_ms: float) -> int:
     return max(0, SystemClock().wall_ms() - int(min(age_ms, MAX_DURATION_MS)) + MARGIN_MS)
 
 
+async def _has_records(admin: Admin, topic: TopicDescription) -> bool:
+    partitions = [one.partition for one in topic.partitions]
+    starts = await offsets_at(admin, topic.name, "earliest", partitions)
+    return starts != await offsets_at(admin, topic.name, "latest", partitions, "read_uncommitted")
+
+
 @dataclass(slots=True)
 class DeletionEstimate:
     """What the `planned` settings of a topic delete beyond what its present ones do."""
@@ -48,14 +54,27 @@ class DeletionEstimate:
     _finished: bool = False
     has_finishable: bool = False
     """Whether the topic has records that go sooner once its queues have finished them."""
+    deletes_events: bool = False
+    """Whether records of an event store may go, at once or in time. It does not matter who has read them."""
 
     @classmethod
     async def of(cls, admin: Admin, planned: TopicDescription) -> "DeletionEstimate":
         """Make the estimate. Errors of the cluster are not raised: the warning then says that the amount is unknown."""
         estimate = cls(planned)
+        if _limits(replace(planned.config, mirror="", restoring="")).keeps_all:
+            return estimate
         try:
-            if not _limits(planned.config).keeps_all:
-                await estimate._compare(admin, (await admin.describe_topic(planned.name)).config)
+            present = (await admin.describe_topic(planned.name)).config
+        except PenstockError as error:
+            estimate._why_unknown, estimate.deletes_events = error.message, planned.config.key_index
+            return estimate
+        estimate.deletes_events = loses_events(asdict(present), asdict(planned.config)) or (
+            is_event_store(asdict(present)) and _limits(planned.config).keeps_less_than(_limits(present))
+        )
+        try:
+            await estimate._compare(admin, present)
+            if estimate.deletes_events and all(one.leader is not None for one in planned.partitions):
+                estimate.deletes_events = await _has_records(admin, planned)
         except PenstockError as error:
             estimate._why_unknown = error.message
         return estimate
@@ -66,6 +85,8 @@ class DeletionEstimate:
         name, why = self.planned.name, self._why_unknown
         lines = [f"this change deletes from topic {name} {line}" for line in self._lines]
         lines += [f"it is not known how much this change deletes from topic {name}: {why}"] if why else []
+        if self.deletes_events:
+            lines.append(f"topic {name} has key_index: once records are deleted or compacted, {WRONG_STATES}")
         return DeletionWarning("\n".join(lines), {"deletes": {**self._figures, "is_known": not why}}) if lines else None
 
     @property

@@ -305,6 +305,7 @@ def alter(  # noqa: PLR0913  the options of the command
 
     If the new settings delete records, it says how many at most, and which groups and queues would lose some.
     It asks if you have typed it. A script needs --yes, unless the topic's groups and queues have read them all.
+    An uncompacted topic with key_index always needs it, also for records that expire only later.
 
     \b
     Examples:
@@ -325,10 +326,10 @@ def alter(  # noqa: PLR0913  the options of the command
                 await goal.confirm(admin)
             return await reach(settings, admin, goal, wait=wait)
         changed = await admin.alter_topic(topic_name, values, reset=reset or (), validate_only=True)
-        deleted, may_be_unread = await _warn_of_deletions(settings, admin, changed)
+        deleted, danger = await _warn_of_deletions(settings, admin, changed)
         if not settings.dry_run:
-            if may_be_unread:
-                confirm(settings, "Records that may be unread would be deleted for good. Change the settings?")
+            if danger:
+                confirm(settings, f"{danger} would be deleted for good. Change the settings?")
             elif deleted is not None:
                 confirm_if_typed(settings, "Deleted records do not come back. Change the settings?")
             changed = await admin.alter_topic(topic_name, values, reset=reset or ())
@@ -416,11 +417,11 @@ async def _affected_by_deleting(settings: Settings, topics: Sequence[str]) -> Af
 
 async def _warn_of_deletions(
     settings: Settings, admin: Admin, planned: TopicDescription
-) -> tuple[DeletionWarning | None, bool]:
-    """Say what new settings delete. Return that, and whether a record may go that is not known to be read."""
+) -> tuple[DeletionWarning | None, str]:
+    """Say what new settings delete. Return that, and the words for those records that may still be needed, if any."""
     estimate = await DeletionEstimate.of(admin, planned)
     if (warning := estimate.warning) is None:
-        return None, False
+        return None, ""
     if not settings.dry_run or settings.format is Format.TSV:
         say(warning.text)
     affected = await affected_by(settings, admin, {planned.name: estimate.records})
@@ -429,7 +430,8 @@ async def _warn_of_deletions(
         may_be_unread = bool(affected.losses) or estimate.deletes_any or estimate.has_finishable
     else:
         may_be_unread = bool(affected.losses) or (estimate.deletes_any and planned.name not in affected.read_topics)
-    return warning._replace(document=warning.document | affected.document), may_be_unread
+    danger = "Records of the keys' histories" * estimate.deletes_events or "Records that may be unread" * may_be_unread
+    return warning._replace(document=warning.document | affected.document), danger
 
 
 def _confirm_moved(settings: Settings, moved: "KeyRemappingWarning") -> None:

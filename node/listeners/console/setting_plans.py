@@ -8,7 +8,7 @@ from penstock.internal.v1 import console_pb2 as pb
 from penstock.node.cluster.controller.topics import factor_of, setting_values
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.protocol.retention_limits import RetentionLimits
+from penstock.protocol.retention_limits import WRONG_STATES, RetentionLimits, loses_events
 from penstock.protocol.setting_text import (
     UNITS_MS,
     UNLIMITED,
@@ -86,10 +86,11 @@ def plan(topic: TopicInfo, name: str, text: str | None) -> tuple[AlterTopicReque
         if before[one.name] != after[one.name]
     ]
     is_minimum_changed = config.min_insync_replicas != topic.config.min_insync_replicas
+    warning = no_spare_replica(topic.name, factor, config.min_insync_replicas) if is_minimum_changed else ""
     return request, pb.ChangeSettingResponse(
         changes=changes,
         keeps_less=RetentionLimits.of(after).keeps_less_than(RetentionLimits.of(before)),
-        warning=no_spare_replica(topic.name, factor, config.min_insync_replicas) if is_minimum_changed else "",
+        warning=WRONG_STATES if loses_events(before, after) else warning,
     )
 
 

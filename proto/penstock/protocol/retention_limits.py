@@ -1,6 +1,6 @@
 """What a topic's settings let it keep, and whether other settings keep less. Pure.
 
-`penstock topic alter` and the console ask before such a change.
+`penstock topic alter` and the console ask before such a change. For an event store, so do restores, mirrors and copies.
 """
 
 from collections.abc import Mapping
@@ -42,3 +42,21 @@ class RetentionLimits(NamedTuple):
         """Return whether records may go that the present limits keep."""
         is_lower = self.age_ms < present.age_ms or self.size < present.size or self.finished_ms < present.finished_ms
         return is_lower or (self.compacts and not present.compacts) or self.shortened_lag_ms(present) < inf
+
+
+WRONG_STATES = "programs that replay a key's records may get a wrong state"
+"""Why the records of an event store are needed, whoever has read them."""
+UNCONFIRMED_LOSS = (
+    f"it has key_index, and --config would delete or compact its records, so that {WRONG_STATES}. Confirm with --yes"
+)
+
+
+def is_event_store(settings: Mapping[str, Any]) -> bool:
+    """Return whether a topic has key_index and no compaction, so that a key's state may be made of all its records."""
+    return bool(settings["key_index"]) and "compact" not in settings["cleanup_policy"]
+
+
+def loses_events(present: Mapping[str, Any], planned: Mapping[str, Any]) -> bool:
+    """Return whether records of an event store may go under other settings, also after a promotion or a restore."""
+    new, old = (RetentionLimits.of({**settings, "mirror": "", "restoring": ""}) for settings in (planned, present))
+    return is_event_store(present) and new.keeps_less_than(old)

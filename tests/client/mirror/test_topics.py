@@ -206,3 +206,19 @@ def test_a_copy_follows_key_index_and_older_nodes_are_not_asked_to_reset_it():
     for is_set in (True, False):
         present = TargetTopic("t", b"x", 1, 2, "", config=config_message({"key_index": is_set}))
         assert ("key_index" in resets_for(config_message({}), present)) == is_set
+
+
+@pytest.mark.parametrize("config", [{"cleanup_policy": "compact"}, {"retention_ms": "7d", "key_index": "false"}])
+def test_settings_that_take_records_from_an_event_store_must_be_confirmed(config):
+    topics = [source_topic(name, key_index=True) for name in ("copied", "events")]
+    topics += [source_topic("log"), source_topic("table", key_index=True, cleanup_policy="compact")]
+    cluster = SourceCluster("old", {topic.name: topic for topic in topics})
+    plans = plan_topics(cluster, {"copied": copy_of("copied")}, TopicSelection(config=config))
+    assert [(plan.action.name, "--yes" in plan.source.problem) for plan in plans] == [
+        ("CONTINUE", True),
+        ("WAIT", True),
+        ("CREATE", False),
+        ("CREATE", False),
+    ]
+    for chosen in ({"config": config, "may_lose_events": True}, {"config": {"max_batch_bytes": "100000"}}):
+        assert {action for _, action, _ in planned(cluster, **chosen)} == {"CREATE"}

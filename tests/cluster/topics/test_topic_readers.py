@@ -1,6 +1,7 @@
 """`topic trim`, `delete` and `alter` name who would lose something, and an open Admin sees topics as they are."""
 
 import sys
+import uuid
 
 import grpc
 import pytest
@@ -70,6 +71,53 @@ def test_new_settings_name_those_whose_records_they_delete(shell, jobs):
         assert losses(shell, *alter, setting) == both
     assert losses(shell, *alter, "finished_retention_ms=0") == both[:1]
     assert losses(shell, *alter, "retention_ms=86400000") == []
+
+
+@pytest.fixture
+def events(bootstrap, admin):
+    """An event store whose three records a group has read."""
+    name = admin.create_topic(f"events-{uuid.uuid4().hex}", config={"key_index": True}).name
+    with blocking.KeyedTopic(bootstrap, name) as topic:
+        topic.append(b"ada", [b"100", b"-70", b"5"], expected_offset=None)
+    assert admin.alter_offsets(f"{name}-model", {TopicPartition(name, 0): 3})[0].error is None
+    return name
+
+
+def asks(shell, *words):
+    result = shell.run(*words, code=None)
+    return result.code != 0 and "--yes" in result.err
+
+
+def test_an_event_store_loses_no_record_without_yes_whoever_has_read_it(shell, admin, events):
+    before, alter = admin.describe_topic(events).config, ("topic", "alter", events, "--config")
+    limits = ("cleanup_policy=compact", "retention_ms=1s", "retention_ms=365d", "retention_bytes=1")
+    for setting in (*limits, "retention_bytes=1000000000", "finished_retention_ms=0"):
+        assert asks(shell, *alter, setting)
+        assert asks(shell, *alter, setting, "--config", "key_index=false")
+    assert asks(shell, "topic", "trim", events, "--before", 1)
+    assert asks(shell, "topic", "delete", events)
+    assert admin.describe_topic(events).config == before
+    assert "may get a wrong state" in shell.run(*alter, "retention_ms=365d", "--yes").err
+    for setting in ("retention_ms=400d", "max_batch_bytes=100000"):
+        shell.run(*alter, setting)
+
+
+def test_an_empty_topic_with_an_index_becomes_a_table_without_yes(shell, admin):
+    name = admin.create_topic(f"table-{uuid.uuid4().hex}", config={"key_index": True}).name
+    shell.run("topic", "alter", name, "--config", "cleanup_policy=compact")
+    assert admin.describe_topic(name).config.cleanup_policy == "compact"
+
+
+def test_neither_a_copy_nor_a_restore_compacts_an_event_store_without_yes(shell, admin, events, tmp_path):
+    admin.create_topic(f"{events}-copy", config={"cleanup_policy": "compact"})
+    assert asks(shell, "topic", "copy", events, f"{events}-copy")
+    shell.run("backup", "create", tmp_path / "backups", "--topics", events)
+    restore = ("backup", "restore", tmp_path / "backups", "--rename", f"{events}={events}-restored", "--config")
+    for setting in ("cleanup_policy=compact", "retention_ms=7d"):
+        assert asks(shell, *restore, setting)
+    assert f"{events}-restored" not in [topic.name for topic in admin.list_topics()]
+    shell.run(*restore, "max_batch_bytes=100000", "--dry-run")
+    shell.run(*restore, "cleanup_policy=compact", "--yes")
 
 
 def test_dead_letters_need_both_topics(shell, jobs):

@@ -91,3 +91,9 @@ def test_a_plan_says_whether_records_may_go(name, text, settings, keeps_less):
 
 def test_a_plan_warns_if_no_replica_may_fail():
     assert "needs all its 3 replicas" in plan(topic(), "min_insync_replicas", "3")[1].warning
+
+
+@pytest.mark.parametrize(("name", "text"), [("retention_ms", "365 d"), ("cleanup_policy", "compact")])
+def test_a_plan_warns_that_an_event_store_needs_its_records(name, text):
+    assert "wrong state" in plan(topic(key_index="true"), name, text)[1].warning
+    assert not plan(topic(), name, text)[1].warning
