@@ -202,7 +202,8 @@ class LogDamagedError(PenstockError):
     """A server sent damaged data: a wrong CRC, a gap in the offsets, or a falling leader epoch.
 
     With the reason RECORDS_LOST, the records from `metadata["start_offset"]` to below `metadata["end_offset"]` cannot
-    be read, because no replica has some or all of them. `penstock topic give-up` brings the others back.
+    be read, because no replica has some or all of them. `penstock topic give-up` brings the others back. A call by key
+    also raises it for a stored batch that is malformed or too large.
     """
 
 

@@ -176,7 +176,7 @@ class Broker:
         )
         queues = add(QueueSubsystem(node, cluster, membership, access, records, groups.leaders))
         finished = add(FinishedRecordSubsystem(node, cluster, records, queues))
-        keys = add(KeySubsystem(node, cluster, access, partitions, records, transactions))
+        keys = add(KeySubsystem(node, cluster, membership, access, partitions, records, transactions))
         health = HealthSubsystem(
             node,
             tuple(made),

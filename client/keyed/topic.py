@@ -146,7 +146,7 @@ class KeyedTopic(Generic[V, K]):
 
         Those that compaction has deleted are left out, and with `start` 0 those before the start of the log. The
         records come in pages, and `timeout` is for each. Raises as `get` does, and OffsetOutOfRangeError if retention
-        or a trim has passed the offset from which it reads.
+        or a trim has passed the offset from which it reads, or if `start` is beyond the end of the partition.
         """
         next_offset: int | None = start
         while next_offset is not None:

@@ -65,7 +65,7 @@ from penstock.storage import (
     TransactionEnd,
 )
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM
-from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRefusal
+from penstock.storage.producers import DuplicateBatch, ProducerBatch, ProducerState, SequenceRefusal
 from penstock.v1 import common_pb2
 from penstock.v1.common_pb2 import ACKS_ALL
 
@@ -545,13 +545,13 @@ class Partition:
 
     # ---- append
 
-    async def recall_producer(self, producer_id: int, *, with_end: bool = False) -> None:
-        """Load a producer's state in a thread, so that its next batch (and with `with_end`, `last_end`) reads no disk.
+    async def recall_producer(self, *producer_ids: int, with_end: bool = False) -> None:
+        """Load a few producers in a thread, so that their next batches (with `with_end`, `last_end` too) read no disk.
 
         Anything may happen meanwhile, so check afterwards.
         """
         with contextlib.suppress(StorageError):  # the log was dropped, or the next read meets the error too
-            await self._producers.recall(producer_id, with_end=with_end)
+            await self._producers.recall(*producer_ids, with_end=with_end)
 
     async def recall_producers(self, producer_ids: Sequence[int]) -> None:
         """Do the same as `recall_producer` for many."""
@@ -571,6 +571,11 @@ class Partition:
         self._check_leading(leader_epoch)
         verdict = self._producers.check(header)
         return verdict if type(verdict) is DuplicateBatch else None
+
+    def latest_batch_of(self, producer_id: int, producer_epoch: int, leader_epoch: int) -> ProducerBatch | None:
+        """Return a producer's latest batch of an epoch, committed or not. Raises as `original_of` does."""
+        self._check_leading(leader_epoch)
+        return self._producers.latest_batch(producer_id, producer_epoch)
 
     def append_batch(self, request: AppendRequest, done: Done) -> None:
         """Append a batch.

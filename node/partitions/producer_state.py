@@ -12,7 +12,16 @@ from functools import partial
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.storage import LogBatch, PartitionKey, TransactionEnd
-from penstock.storage.producers import ACCEPT, ProducerState, SequenceRefusal, Verdict, advance, check, next_sequence
+from penstock.storage.producers import (
+    ACCEPT,
+    ProducerBatch,
+    ProducerState,
+    SequenceRefusal,
+    Verdict,
+    advance,
+    check,
+    next_sequence,
+)
 from penstock.storage.transactions import ended_by
 
 _Loaded = tuple[ProducerState | None, TransactionEnd | None]
@@ -56,18 +65,20 @@ class ProducerStateManager:
         self._fences: dict[int, int] = {}
         """By producer id, an epoch that the log does not show, because its batches had request ids. Oldest first."""
 
-    async def recall(self, producer_id: int, *, with_end: bool = False) -> None:
-        """Load a producer from the log in a thread, so that `check` (and with `with_end`, `last_end`) need not read.
+    async def recall(self, *producer_ids: int, with_end: bool = False) -> None:
+        """Load producers from the log in a thread, so that `check` (and with `with_end`, `last_end`) need not read.
 
         It only fills the cache, so no result of another method changes. Callers that come during one read share the
         next: each new request id needs a read, and waking a thread costs more than that. Raises StorageError.
         """
         try:
-            while self._lacks(producer_id, with_end=with_end):
-                self._wanted[producer_id] = with_end or self._wanted.get(producer_id, False)
+            while lacking := [one for one in producer_ids if self._lacks(one, with_end=with_end)]:
+                for producer_id in lacking:
+                    self._wanted[producer_id] = with_end or self._wanted.get(producer_id, False)
                 await (self._read_wanted() if self._read_ended is None else self._read_ended.wait())
         finally:
-            self._wanted.pop(producer_id, None)
+            for producer_id in producer_ids:
+                self._wanted.pop(producer_id, None)
 
     async def recall_all(self, producer_ids: Iterable[int]) -> None:
         """Load many producers in one call of a thread. Unlike `recall`, it tries only once. Raises StorageError."""
@@ -107,6 +118,11 @@ class ProducerStateManager:
         self._keep(producer_id, self._states.pop(producer_id, (state, 0)))
         if with_end:
             self._ends.setdefault(producer_id, end)
+
+    def latest_batch(self, producer_id: int, producer_epoch: int) -> ProducerBatch | None:
+        """Return a producer's latest batch, if that has this epoch."""
+        state = self._state(producer_id)
+        return state.batches[-1] if state and state.producer_epoch == producer_epoch and state.batches else None
 
     def check(self, header: BatchHeader, *, continues: bool = False) -> Verdict:
         """Decide whether to append a batch. `continues`: see AppendRequest.continues_sequence."""

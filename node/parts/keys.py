@@ -5,6 +5,7 @@ from penstock.node.cluster.multiplexer import Answer, MultiplexedHandler
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
+from penstock.node.parts.membership import MembershipSubsystem
 from penstock.node.parts.partitions import PartitionSubsystem
 from penstock.node.parts.records import RecordSubsystem
 from penstock.node.parts.subsystem import ServiceRegistry, Subsystem, close_all
@@ -14,6 +15,7 @@ from penstock.node.requests.keys.calls import NodeCaller
 from penstock.node.requests.keys.reader import KeyReader
 from penstock.node.services.records import key_appends
 from penstock.node.services.records.key_admission import KeyReadAdmissions
+from penstock.node.services.records.key_repeats import KeyRequestLevel
 from penstock.node.services.records.key_service import KeyService
 
 APPEND_SHARE = 4
@@ -23,10 +25,11 @@ APPEND_SHARE = 4
 class KeySubsystem(Subsystem):
     """KeyService on one node."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917  the subsystems that it needs
         self,
         node: NodeContext,
         cluster: ClusterSubsystem,
+        membership: MembershipSubsystem,
         access: AccessControlSubsystem,
         partitions: PartitionSubsystem,
         records: RecordSubsystem,
@@ -46,7 +49,8 @@ class KeySubsystem(Subsystem):
         self.reader = KeyReader(locator, reads)
         logs, most_bytes = leader_reads.LedLogs(locator), node.config.limits.produce_node_bytes // APPEND_SHARE
         leader = leader_reads.LeaderKeyReader(logs, confirmer, self._decisions)
-        self._appender = key_appends.LeaderKeyAppender(locator, logs, self.reader, confirmer, most_bytes)
+        level = KeyRequestLevel(lambda: view.image, membership.client.require_level)
+        self._appender = key_appends.LeaderKeyAppender(locator, logs, self.reader, confirmer, level, most_bytes)
         self._handlers |= {
             leader_reads.READ_METHOD: leader.read_keys,
             leader_reads.HISTORY_METHOD: leader.read_history,

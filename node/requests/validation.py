@@ -22,6 +22,7 @@ from penstock.protocol.batch import (
     check_record_batch,
     read,
 )
+from penstock.protocol.columns import read_keys
 from penstock.protocol.compression import decompress
 from penstock.protocol.copied_batch import with_request_stamp
 from penstock.protocol.errors import PenstockError
@@ -38,7 +39,7 @@ from penstock.protocol.kafka_batch import (
 from penstock.protocol.kafka_records import decode_records, first_keyless
 from penstock.protocol.kafka_survey import ANY_HEADERS, renumbered, survey_records, with_largest_time
 from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS, MAX_COMPACTED_RECORDS_SIZE, MAX_RECORDS_SIZE
-from penstock.protocol.payload import check_payload, kafka_data
+from penstock.protocol.payload import check_payload, kafka_data, record_set_data
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
 from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage, TopicInfo
@@ -413,7 +414,7 @@ def _check_published_times(
 
 
 def _check_content(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch, schemas: Schemas) -> None:
-    if topic.config.compacts:
+    if topic.config.compacts or topic.config.key_index:
         _check_keys(topic, header, batch)
     if topic.config.key_schema_validation or topic.config.value_schema_validation:
         with _named():
@@ -429,7 +430,7 @@ def _check_kafka_content(topic: TopicInfo, header: BatchHeader, data: bytes, sch
 
 
 def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
-    """Refuse a batch for a compacted topic if a record has no key, or if the records do not match the header.
+    """Refuse a batch if its records do not match the header, or in a compacted topic if one has no key.
 
     Runs on the event loop, because the batches of a stream are processed in order. Measured cost on one core: 0.04 ms
     for 100 KiB, 4 to 12 ms for 8 MiB of records of 1 KiB to 100 bytes, 100 ms for 500,000 records of one byte, and up
@@ -437,12 +438,23 @@ def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordB
     """
     if header.records_size > MAX_COMPACTED_RECORDS_SIZE:
         text = (
-            f"the records have {header.records_size} bytes before compression; the limit of compacted topics "
-            f"such as {topic.name!r} is {MAX_COMPACTED_RECORDS_SIZE}"
+            f"the records have {header.records_size} bytes before compression; the limit of compacted topics and of "
+            f"those with key_index, such as {topic.name!r}, is {MAX_COMPACTED_RECORDS_SIZE}"
         )
         raise PenstockError(Reason.RECORD_TOO_LARGE, text)
-    if not _are_all_keyed(header, batch):
+    if not (_can_be_indexed(topic, header, batch) if topic.config.key_index else _are_all_keyed(header, batch)):
         _check_each_record(topic, header, batch)
+
+
+def _can_be_indexed(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> bool:
+    """Read the keys as the index does, which parses all of each record. False: look at each record."""
+    count = header.record_count
+    try:
+        deltas, keys = read_keys(record_set_data(batch), count)
+    except InvalidBatchError:
+        return False
+    is_numbered = deltas == range(count) or deltas == list(range(count))
+    return is_numbered and not (topic.config.compacts and None in keys)
 
 
 def _are_all_keyed(header: BatchHeader, batch: record_pb2.RecordBatch) -> bool:
@@ -472,7 +484,7 @@ def _check_each_record(topic: TopicInfo, header: BatchHeader, batch: record_pb2.
         if record.offset_delta != count:
             text = f"record {count} of the batch has offset_delta {record.offset_delta}, not {count}"
             raise PenstockError(Reason.INVALID_BATCH, text)
-        if not record.HasField("key"):
+        if topic.config.compacts and not record.HasField("key"):
             raise _keyless(topic, count)
         count += 1
     if count != header.record_count:

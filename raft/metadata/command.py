@@ -124,6 +124,9 @@ KEY_INDEX_LEVEL = 25
 QUEUE_ORDER_LEVEL = 26
 """First feature level at which a queue's order can be altered, and it knows that its default deliveries were named."""
 
+KEY_REQUEST_LEVEL = 26
+"""First feature level at which the stamp of an append by key stands for its request id together with its key."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,

@@ -75,7 +75,8 @@ class TopicConfig(TopicConfigFields):
     @property
     def reads_records(self) -> bool:
         """Whether the leader reads the records of each batch, and not only its header."""
-        return self.cleanup_policy in _COMPACTING or self.key_schema_validation or self.value_schema_validation
+        checks_schemas = self.key_schema_validation or self.value_schema_validation
+        return self.cleanup_policy in _COMPACTING or checks_schemas or self.key_index
 
     @property
     def deletes(self) -> bool:

@@ -1,11 +1,12 @@
 """Reads only the keys of a stored batch, in Penstock's or Kafka's format, in pieces that take little time. Pure.
 
-A node does not look into all batches that it stores, so a client may have sent invalid records. No reader takes those.
-Here such a batch has the keys that can be read, or none: it never stops the index.
+A topic with an index refuses a batch that cannot be read here. But its log may have one from before the setting, or
+from a backup or a mirror of such a log.
 """
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import pairwise
 
 from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.columns import Contents, read_keys
@@ -40,35 +41,47 @@ def records_data(batch: LogBatch, limit: int = MAX_RECORDS_SIZE) -> bytes | None
         return None
 
 
-def keys_of(batch: LogBatch, data: bytes) -> Iterator[tuple[Sequence[bytes], Sequence[int]]]:
-    """Yield the keys of some records, with their offsets. These ascend, also from piece to piece."""
-    base, end, next_offset = batch.base_offset, batch.last_offset + 1, batch.base_offset
-    pieces = _kafka_pieces if is_kafka(batch.payload) else _record_set_pieces
-    with suppress(InvalidBatchError):
-        for deltas, keys in pieces(data, batch.header.record_count) if data else ():
-            first, count = next_offset - base, len(keys)
-            is_dense = deltas == range(first, first + count) or deltas == list(range(first, first + count))
-            if is_dense and next_offset + count <= end and None not in keys:
-                yield keys, range(next_offset, next_offset + count)  # type: ignore[misc]  # none is None
-                next_offset += count
-                continue
-            present, offsets = [], []
-            for delta, key in zip(deltas, keys, strict=True):
-                if next_offset <= base + delta < end:
-                    next_offset = base + delta + 1
-                    if key is not None:
-                        present.append(key)
-                        offsets.append(base + delta)
-            yield present, offsets
+def are_in_order(deltas: Sequence[int], span: range) -> bool:
+    """Return whether offset deltas ascend within a span, so that each record has an offset of its own."""
+    return all(one < later for one, later in pairwise((span.start - 1, *deltas, span.stop)))
+
+
+def keys_of(batch: LogBatch, data: bytes | None) -> Iterator[tuple[Sequence[bytes], Sequence[int]]]:
+    """Yield the keys of some records, with their offsets, which ascend. `data` is the batch's `records_data`.
+
+    Raises InvalidBatchError if a record cannot be read or has no offset of its own, but never after the last offset.
+    """
+    if data is None:
+        raise InvalidBatchError("the records cannot be decompressed")
+    base, left = batch.base_offset, range(batch.last_offset + 1 - batch.base_offset)
+    read_pieces = _kafka_pieces if is_kafka(batch.payload) else _record_set_pieces
+    pieces = read_pieces(data, batch.header.record_count) if data else iter(())
+    for deltas, keys in pieces:
+        dense = left[: len(keys)]
+        is_dense = deltas == dense or deltas == list(dense)
+        if not (is_dense or are_in_order(deltas, left)):
+            raise InvalidBatchError("the offsets of the records do not ascend within the batch")
+        left = range(deltas[-1] + 1, left.stop) if deltas else left
+        if not left and any(more for more, _ in pieces):
+            raise InvalidBatchError("the batch has records behind its last offset")
+        if is_dense and None not in keys:
+            yield keys, range(base + dense.start, base + dense.stop)  # type: ignore[misc]  # none is None
+        else:
+            offsets = [base + delta for delta, key in zip(deltas, keys, strict=True) if key is not None]
+            yield [key for key in keys if key is not None], offsets
 
 
 def _record_set_pieces(data: bytes, count: int) -> Iterator[tuple[Sequence[int], Contents]]:
+    done = 0
     if count > WHOLE_RECORDS or len(data) > WHOLE_BYTES:
         with suppress(InvalidBatchError):  # readers also take a set with unknown fields, which cannot be split
             for piece, records in record_set_pieces(data, count):
-                yield read_keys(piece, records)
+                deltas, keys = read_keys(piece, records)
+                done += len(keys)
+                yield deltas, keys
             return
-    yield read_keys(data, count)
+    deltas, keys = read_keys(data, count)
+    yield (deltas[done:], keys[done:]) if done else (deltas, keys)
 
 
 def _kafka_pieces(data: bytes, count: int) -> Iterator[tuple[Sequence[int], Contents]]:

@@ -1,7 +1,8 @@
 """All entries of one partition, in runs and tables: adding batches, and looking up keys. It does no writing.
 
 Invariant: runs and tables follow each other without a gap from `start` to `end`, and have an entry for each keyed
-record of the batches that were added. One thread changes it.
+record of the batches that were added. A batch that cannot be read may have any key, so it has an entry for all. One
+thread changes it.
 """
 
 from bisect import bisect_left
@@ -11,11 +12,15 @@ from typing import Protocol
 
 from xxhash import xxh3_64_intdigest as hash_of
 
+from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.keys import partition_of
 from penstock.storage.keys.batch_keys import cost_of, keys_of
 from penstock.storage.keys.runs import NO_KEYS, STRAYS, Coverage, Run
 from penstock.storage.keys.table import KeyTable
 from penstock.storage.types import NO_EPOCH, LogBatch
+
+ANY_KEY = 0
+"""The hash of an entry that is a candidate for each key. Only parts with STRAYS have one."""
 
 
 class IndexPart(Protocol):
@@ -57,7 +62,7 @@ class KeyEntries:
 
     # ---- adding
 
-    def add(self, batch: LogBatch, data: bytes) -> Iterator[int]:
+    def add(self, batch: LogBatch, data: bytes | None) -> Iterator[int]:
         """Add what a batch has from `end` on, with its `records_data`. Yields the cost of each piece.
 
         The caller may stop after any piece. It must call `settle` before anything else uses the entries.
@@ -66,19 +71,32 @@ class KeyEntries:
             raise ValueError(f"the batch at offset {batch.base_offset} does not continue the index at {self.end}")
         header, batch_end = batch.header, batch.last_offset + 1
         is_dense = (1 if header.control else header.record_count) == batch_end - batch.base_offset
-        for keys, offsets in keys_of(batch, data):
-            if offsets and offsets[-1] >= self.end:
-                first = bisect_left(offsets, self.end)
-                self._keys += keys[first:]
-                self._offsets += offsets[first:]
-                self.end, self._epoch = offsets[-1] + 1, batch.leader_epoch
-                self._is_dense &= is_dense
-            yield len(offsets) or header.record_count
+        try:
+            for keys, offsets in keys_of(batch, data):
+                if offsets and offsets[-1] >= self.end:
+                    first = bisect_left(offsets, self.end)
+                    self._keys += keys[first:]
+                    self._offsets += offsets[first:]
+                    self.end, self._epoch = offsets[-1] + 1, batch.leader_epoch
+                    self._is_dense &= is_dense
+                yield len(offsets) or header.record_count
+        except InvalidBatchError:
+            is_readable = False
+        else:
+            is_readable = True
         if batch_end > self.end:
             self.end, self._epoch = batch_end, batch.leader_epoch
             self._is_dense &= is_dense
-        self._table.cost += cost_of(header.record_count, len(data))
-        yield cost_of(0, len(data))
+            if not is_readable:
+                self._add_for_any_key(batch.last_offset)
+        size = len(batch.payload if data is None else data)
+        self._table.cost += cost_of(header.record_count, size)
+        yield cost_of(0, size)
+
+    def _add_for_any_key(self, offset: int) -> None:
+        self.settle()
+        self._table.add([ANY_KEY], [offset])
+        self._table.coverage = self._table.coverage._replace(partitions=STRAYS)
 
     def settle(self) -> None:
         """Put what was added into the table. Keys are hashed and checked together, also those of small batches."""
@@ -125,10 +143,12 @@ class KeyEntries:
     def _tables(self) -> list[KeyTable]:
         return [self._table] if self.sealed is None else [self.sealed, self._table]
 
+    def _partition_counts(self) -> set[int]:
+        return {run.coverage.partitions for run in self.runs} | {one.coverage.partitions for one in self._tables()}
+
     def has_strays(self, partitions: int) -> bool:
         """Return False only if murmur2 gives every key this partition, among so many."""
-        coverages = [*(run.coverage for run in self.runs), *(table.coverage for table in self._tables())]
-        return partitions > 1 and any(one.partitions not in {NO_KEYS, partitions} for one in coverages)
+        return partitions > 1 and not self._partition_counts() <= {NO_KEYS, partitions}
 
     def search(self, span: range, limit: int, *, newest_first: bool) -> "KeySearch":
         """Return a search of the entries as they are now. It stays valid as long as their files exist."""
@@ -139,7 +159,10 @@ class KeyEntries:
         for table in self._tables():
             if table.coverage.start < high and low < table.coverage.end:
                 parts += table.parts()
-        return KeySearch(parts[::-1] if newest_first else parts, self.seed, span, limit, newest_first=newest_first)
+        search = KeySearch(parts[::-1] if newest_first else parts, self.seed, span, limit, newest_first=newest_first)
+        if STRAYS not in self._partition_counts():
+            search.for_any_key = []
+        return search
 
 
 class KeySearch:
@@ -147,10 +170,20 @@ class KeySearch:
 
     def __init__(self, parts: Sequence[IndexPart], seed: int, span: range, limit: int, *, newest_first: bool) -> None:
         self._parts, self._seed, self._span, self._limit, self._newest_first = parts, seed, span, limit, newest_first
+        self.for_any_key: list[int] | None = None
+        """The candidates that each key has, once they are known."""
 
     def find(self, key: bytes, *, waits: bool) -> list[int]:
         """Return the candidates for a key. Raises as `Run.find` does."""
-        hashed, found, left = hash_of(key, self._seed), list[int](), self._limit
+        if self.for_any_key is None:
+            self.for_any_key = self._with_hash(ANY_KEY, waits=waits)
+        found = self._with_hash(hash_of(key, self._seed), waits=waits)
+        if self.for_any_key:
+            return sorted({*found, *self.for_any_key}, reverse=self._newest_first)[: self._limit]
+        return found
+
+    def _with_hash(self, hashed: int, *, waits: bool) -> list[int]:
+        found, left = list[int](), self._limit
         for part in self._parts:
             if left <= 0:
                 break

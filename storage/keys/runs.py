@@ -25,7 +25,8 @@ PAGE_BYTES = 4096
 CHECKSUM_BYTES = 8
 CACHED_PAGES = 4096
 """How many inner pages a node keeps in memory. One stands for about 100,000 entries."""
-FORMAT = 1
+FORMAT, FIRST_FORMAT = 2, 1
+"""The first has no entry for a batch that cannot be read. So such a run is used only if each offset has an entry."""
 _HEAD = struct.Struct("=QQQqqqqqq?qqqq")
 _HEAD_BYTES = _HEAD.size + CHECKSUM_BYTES
 _NO_DAMAGE = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
@@ -122,9 +123,9 @@ class RunFiles:
         self.inner_pages: dict[tuple[int, int], Page] = {}  # by run id and page number
         self._store_id = store_id
 
-    def sealed_head(self, key: PartitionKey, head: RunHead) -> bytes:
+    def sealed_head(self, key: PartitionKey, head: RunHead, file_format: int = FORMAT) -> bytes:
         """Return the bytes with which a run ends."""
-        fields = _HEAD.pack(FORMAT, *head[:3], *head.coverage, *head.version)
+        fields = _HEAD.pack(file_format, *head[:3], *head.coverage, *head.version)
         owner = self._store_id + str(key).encode()
         return fields + checksum(owner + fields, 0)
 
@@ -134,7 +135,8 @@ class RunFiles:
         data = self.read(key, name, max(0, size_bytes - _HEAD_BYTES), _HEAD_BYTES)
         fields = _HEAD.unpack_from(data)
         head = RunHead(fields[1], fields[2], fields[3], Coverage(*fields[4:10]), LogVersion(*fields[10:]))
-        if self.sealed_head(key, head) != data or head.name != name:
+        is_still_used = fields[0] == FIRST_FORMAT and head.entries == head.coverage.end - head.coverage.start
+        if self.sealed_head(key, head, FIRST_FORMAT if is_still_used else FORMAT) != data or head.name != name:
             raise DamagedRunError(name, "its head does not match its checksum")
         run = Run(self, key, head)
         if run.size_bytes != size_bytes:

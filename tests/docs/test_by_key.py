@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from penstock.client import KeyedTopic
+from penstock.client import Admin, KeyedTopic, NewRecord, OffsetOutOfRangeError
 from penstock.client.local.cluster import DevCluster
 from tests.client.test_docs import examples
 from tests.docs.test_guides import commands, run
@@ -18,10 +18,10 @@ pytestmark = pytest.mark.long
 CREATE, GET = commands("by-key.md")
 
 
-def accounts_of(bootstrap: str, snapshot_after: int) -> tuple[Any, KeyedTopic, KeyedTopic]:
+def accounts_of(bootstrap: str, snapshot_after: int, topic: str = "accounts") -> tuple[Any, KeyedTopic, KeyedTopic]:
     names: dict[str, Any] = {"__name__": __name__}
     exec(PROGRAM.replace("asyncio.run(main())", f"SNAPSHOT_AFTER = {snapshot_after}"), names)
-    events = KeyedTopic(bootstrap, "accounts", value_schema=names["Booked"])
+    events = KeyedTopic(bootstrap, topic, value_schema=names["Booked"])
     snapshots = KeyedTopic(bootstrap, "account-snapshots", value_schema=names["State"])
     return names["Accounts"](events, snapshots), events, snapshots
 
@@ -49,6 +49,53 @@ async def test_a_load_goes_on_from_its_snapshot(bootstrap: str) -> None:
         assert [await accounts.book(b"bob", 10) for _ in range(8)] == list(range(10, 90, 10))
         assert (await snapshots.get(b"bob")).value.balance == 60
         assert (await accounts.load(b"bob")).balance == 80
+
+
+async def event_store(bootstrap: str, name: str) -> tuple[Any, KeyedTopic, KeyedTopic]:
+    async with Admin(bootstrap) as admin:
+        await admin.create_topic(name, 1, config={"key_index": True})
+    return accounts_of(bootstrap, 4, name)
+
+
+@pytest.mark.parametrize("since", ["nothing", "others", "own", "copy"])
+async def test_a_snapshot_of_another_log_is_not_used(bootstrap: str, since: str) -> None:
+    """The other log lacks the last two events, as after a lost site or a restore. Or it has all, at other offsets."""
+    key, (accounts, events, snapshots) = since.encode(), await event_store(bootstrap, f"first-{since}")
+    async with events, snapshots:
+        for cents in (100, 100, -70, -70):
+            await accounts.book(key, cents)
+        await accounts.load(key)
+        assert (await snapshots.get(key)).value.balance == 60
+        saved = [event async for event in events.history(key)]
+    accounts, events, snapshots = await event_store(bootstrap, f"second-{since}")
+    async with events, snapshots:
+        booked, kept = type(accounts).book.__globals__["Booked"], saved if since == "copy" else saved[:2]
+        if since == "copy":
+            await events.append(b"neighbour", [booked(1)], expected_offset=None)
+        # All have one time, so that only its id tells the last event from the one that takes its offset.
+        records = [
+            NewRecord(booked(one.value.cents), headers=one.headers, timestamp_ms=saved[-1].timestamp_ms) for one in kept
+        ]
+        await events.append(key, records, expected_offset=None)
+        if since == "others":
+            await events.append(b"neighbour", [booked(1)] * 5, expected_offset=None)
+        if since == "own":
+            await events.append(key, [NewRecord(booked(1), timestamp_ms=saved[-1].timestamp_ms)] * 2, expected_offset=1)
+        total = sum([event.value.cents async for event in events.history(key)])
+        assert (await accounts.load(key)).balance == total == {"copy": 60, "own": 202}.get(since, 200)
+        assert await accounts.book(key, 1) == total + 1
+
+
+async def test_a_load_fails_if_its_events_are_deleted(bootstrap: str) -> None:
+    accounts, events, snapshots = await event_store(bootstrap, "trimmed")
+    async with Admin(bootstrap) as admin, events, snapshots:
+        for key in [b"long"] * 5 + [b"short"] * 2:
+            await accounts.book(key, 10)
+        await admin.trim_topic("trimmed", 6)
+        with pytest.raises(OffsetOutOfRangeError):
+            await accounts.load(b"long")
+        with pytest.raises(RuntimeError, match="missing before offset 6"):
+            await accounts.load(b"short")
 
 
 @pytest.mark.nightly

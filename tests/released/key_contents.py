@@ -75,11 +75,16 @@ def _text(record: Any) -> str:
 
 
 def check_that_the_files_are_used(cluster: DevCluster, admin: blocking.Admin, recorded: set[Path]) -> None:
-    """Call it after reads by key. A node deletes a file that it cannot use, and merges none with so few new records."""
+    """Call it after reads by key. A node deletes a file that it cannot use, and merges none with so few new records.
+
+    One of format 1 is made again if it has an offset without a key, such as the marker of the aborted transaction.
+    """
     topic_id = admin.describe_topic(EVENTS).topic_id.hex()
     files = {file for file in recorded if file.parent.name.startswith(topic_id)}
     assert len({file.parent for file in files}) == len(cluster.node_ids) * PARTITIONS
-    assert files <= index_files(cluster)
+    with_marker = {file for file in files if file.parent.name.endswith(f"-{partition_of(CHANGED, PARTITIONS)}")}
+    assert len({file.parent for file in with_marker}) == len(cluster.node_ids)
+    assert files - with_marker <= index_files(cluster)
 
 
 def check_that_appends_go_on(bootstrap: str) -> None:

@@ -5,7 +5,8 @@ import random
 import subprocess
 import sys
 from array import array
-from contextlib import closing
+from contextlib import closing, nullcontext
+from functools import partial
 
 import pytest
 
@@ -37,6 +38,15 @@ def find(run, hashed, span=range(1 << 62), limit=1 << 30, newest_first=False):
 @pytest.fixture
 def files(tmp_path):
     return RunFiles(KeyFolder(tmp_path / "keys"), b"store")
+
+
+@pytest.mark.parametrize(("offsets", "is_used"), [([5, 6, 7], True), ([5, 7], False)])
+def test_a_run_of_the_first_format_is_used_only_if_each_offset_has_an_entry(files, monkeypatch, offsets, is_used):
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "sealed_head", partial(files.sealed_head, file_format=1))
+        run = written(files, 1, offsets)
+    with nullcontext() if is_used else pytest.raises(DamagedRunError):
+        assert find(files.open(KEY, run.name, run.size_bytes), 7) == [7]
 
 
 def test_a_merge_of_large_runs_has_all_entries_from_its_start_on(files):

@@ -16,7 +16,6 @@ from penstock.node.partitions.keys.opened_batches import FoundRecord, cost_of, o
 from penstock.node.partitions.requests import AppendRequest, AppendResult
 from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.threads import Work, in_thread
-from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import LogBatch, StorageError
@@ -32,7 +31,8 @@ class KeyAppend(NamedTuple):
 
     key: bytes
     expected_offset: int | None
-    header: BatchHeader
+    is_repeat: Callable[[], bool]
+    """Whether the log has a batch with its request id, committed or not. Raises PenstockError."""
     request: Callable[[], AppendRequest]
     """Checks the batch by the topic's present settings, and returns it. Raises PenstockError."""
 
@@ -49,7 +49,11 @@ class Uncommitted(NamedTuple):
     offset: int
 
 
-Verdict = Appended | Changed | Uncommitted | PenstockError
+class Repeated(NamedTuple):
+    """The verdict that the log has a batch with the request id, so that the condition does not matter."""
+
+
+Verdict = Appended | Changed | Uncommitted | Repeated | PenstockError
 
 
 def is_expected(latest: FoundRecord | None, expected_offset: int | None) -> bool:
@@ -59,16 +63,10 @@ def is_expected(latest: FoundRecord | None, expected_offset: int | None) -> bool
     return latest is not None and latest.offset == expected_offset
 
 
-def is_repeat(log: LedLog, append: KeyAppend) -> bool:
-    """Whether the log has a batch with the same request id, committed or not."""
-    header = append.header
-    return header.producer_id != NO_PRODUCER and log.partition.original_of(header, log.leader_epoch) is not None
-
-
-def submit(partition: Partition, append: KeyAppend) -> Appended:
-    """Append without a condition. A repeat gets the result of its original. Raises PenstockError."""
+def submit(partition: Partition, request: AppendRequest) -> Appended:
+    """Append without a condition. A duplicate batch gets the result of its original. Raises PenstockError."""
     appended: Appended = asyncio.get_running_loop().create_future()
-    partition.append_batch(append.request(), partial(_settle, appended))
+    partition.append_batch(request, partial(_settle, appended))
     return appended
 
 
@@ -80,13 +78,13 @@ def _settle(appended: Appended, outcome: AppendResult | PenstockError) -> None:
 def try_append(log: LedLog, append: KeyAppend, latest: FoundRecord | None, later: dict[bytes, int]) -> Verdict:
     """Append if the condition holds. `latest` is the key's record in a view, and `later` what `later_records` says."""
     try:
-        if is_repeat(log, append):
-            return submit(log.partition, append)
+        if append.is_repeat():
+            return Repeated()
         if append.key in later:
             return Uncommitted(later[append.key])
         if not is_expected(latest, append.expected_offset):
             return Changed(None if latest is None or latest.is_tombstone else latest.offset)
-        appended = submit(log.partition, append)
+        appended = submit(log.partition, append.request())
     except PenstockError as error:
         return error.with_traceback(None)
     later[append.key] = log.partition.log_end_offset - 1

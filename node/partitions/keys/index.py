@@ -443,11 +443,11 @@ class _LargeBatch:
     """A batch that is decompressed in a thread."""
 
     def __init__(self, batch: LogBatch) -> None:
-        self._batch, self.data = batch, b""
+        self._batch = batch
+        self.data: bytes | None = None
 
     async def decompress(self) -> None:
-        data = await in_thread(Work.CONVERT, records_data, self._batch)
-        self.data = data or b""
+        self.data = await in_thread(Work.CONVERT, records_data, self._batch)
 
 
 async def _find(search: KeySearch, keys: Sequence[bytes]) -> list[list[int]]:

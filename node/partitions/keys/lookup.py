@@ -243,6 +243,8 @@ class KeyLookup:
                 elif last is None or not last.base_offset <= offset <= last.last_offset:
                     last = await log.open_slowly(view, offset)
                 record = last.find(key, offset, self._partition)
+                if record is None and last.hides_records:
+                    raise _unreadable(log, last)
                 if record and (not view.is_undecided(last.batch) or await self._counts(last, offset, is_committed)):
                     yield record
 
@@ -263,6 +265,16 @@ class KeyLookup:
 def _deleted(log: LedLog, offset: int, start: int) -> PenstockError:
     text = f"partition {log.partition.name}: offsets {offset} to {start - 1} are deleted, and the key may have had some"
     return PenstockError(Reason.OFFSET_BELOW_START, text, {"log_start_offset": str(start)})
+
+
+def _unreadable(log: LedLog, opened: OpenedBatch) -> PenstockError:
+    start, end = opened.base_offset, opened.last_offset + 1
+    text = (
+        f"partition {log.partition.name}: the batch at offsets {start} to {end - 1} is malformed or too large to be "
+        "read, and may have records of the key. Calls by key that depend on it fail until a trim or retention has "
+        "deleted it"
+    )
+    return PenstockError(Reason.RECORDS_LOST, text, {"start_offset": str(start), "end_offset": str(end)})
 
 
 def _beyond(span: range, offset: int, *, newest_first: bool) -> range:

@@ -8,10 +8,12 @@ from typing import NamedTuple
 from penstock.protocol.batch import InvalidBatchError, read
 from penstock.protocol.kafka_batch import is_kafka
 from penstock.protocol.kafka_records import text_headers_of
+from penstock.protocol.limits import MAX_RECORDS_SIZE
 from penstock.protocol.payload import kafka_records, record_batch_of
 from penstock.protocol.tuples import new
 from penstock.storage import LogBatch
 from penstock.storage.batch_records import time_of
+from penstock.storage.keys.batch_keys import are_in_order
 from penstock.v1.key_service_pb2 import KeyRecord
 from penstock.v1.record_pb2 import COMPRESSION_NONE, Record
 
@@ -32,15 +34,30 @@ class FoundRecord(NamedTuple):
 
 
 class OpenedBatch:
-    """The decoded records of a batch. This class has none: it stands for markers and for aborted or invalid batches."""
+    """The decoded records of a batch. This class has none: it stands for markers and for aborted batches."""
 
-    __slots__ = ("base_offset", "batch", "last_offset", "size")
+    __slots__ = ("_hides_records", "base_offset", "batch", "last_offset", "size")
 
     def __init__(self, batch: LogBatch, size: int = 0) -> None:
         self.batch = batch._replace(payload=b"")
         self.base_offset, self.last_offset = batch.base_offset, batch.last_offset
         self.size = BATCH_BYTES + size
         """The memory that it takes."""
+        self._hides_records: bool | None = None
+
+    @property
+    def hides_records(self) -> bool:
+        """Whether it may have records that cannot be found. The index then names its last offset for each key."""
+        if self._hides_records is None:
+            self._hides_records = not self._is_readable()
+        return self._hides_records
+
+    def _is_readable(self) -> bool:
+        return True
+
+    def _are_offsets(self, deltas: Sequence[int]) -> bool:
+        span = range(self.last_offset + 1 - self.base_offset)
+        return len(deltas) <= self.batch.header.record_count and are_in_order(deltas, span)
 
     def find(self, key: bytes, offset: int, partition: int | None) -> FoundRecord | None:
         """Return the record at an offset if it has this key. With its `partition`, it is encoded too."""
@@ -53,6 +70,16 @@ class OpenedBatch:
         return {}
 
 
+class _UnreadableBatch(OpenedBatch):
+    __slots__ = ()
+
+    def _is_readable(self) -> bool:
+        return False
+
+    def offsets_of(self, keys: Collection[bytes]) -> dict[bytes, int]:
+        return dict.fromkeys(keys, self.last_offset)
+
+
 class _OpenedRecordSet(OpenedBatch):
     __slots__ = ("_by_delta", "_records")
 
@@ -61,6 +88,9 @@ class _OpenedRecordSet(OpenedBatch):
         self._by_delta: dict[int, int] | None = None
         """The records' positions, once a record was not at the position of its offset."""
         OpenedBatch.__init__(self, batch, batch.header.records_size + RECORD_BYTES * len(self._records))
+
+    def _is_readable(self) -> bool:
+        return self._are_offsets([record.offset_delta for record in self._records[:]])
 
     def find(self, key: bytes, offset: int, partition: int | None) -> FoundRecord | None:
         records, delta = self._records, offset - self.base_offset
@@ -99,6 +129,9 @@ class _OpenedKafkaBatch(OpenedBatch):
         contents = (*records.keys, *records.values, *records.headers.values())
         OpenedBatch.__init__(self, batch, sum(map(len, filter(None, contents))) + 2 * RECORD_BYTES * len(records.keys))
 
+    def _is_readable(self) -> bool:
+        return self._are_offsets(self._records.offset_deltas)
+
     def find(self, key: bytes, offset: int, partition: int | None) -> FoundRecord | None:
         records, delta = self._records, offset - self.base_offset
         at = bisect_left(records.offset_deltas, delta)
@@ -129,10 +162,12 @@ def open_batch(batch: LogBatch) -> OpenedBatch:
     """Decode a batch. Any thread may call this."""
     if batch.header.control or not batch.header.record_count:
         return OpenedBatch(batch)
+    if batch.header.records_size > MAX_RECORDS_SIZE:
+        return _UnreadableBatch(batch)
     try:
         return _OpenedKafkaBatch(batch) if is_kafka(batch.payload) else _OpenedRecordSet(batch)
-    except InvalidBatchError:  # a node does not look into all batches that it stores
-        return OpenedBatch(batch)
+    except InvalidBatchError:
+        return _UnreadableBatch(batch)
 
 
 def cost_of(batch: LogBatch) -> int:

@@ -143,9 +143,20 @@ class LeaderKeyReader:
                 may_end_from = min(may_end_from, lookup.view.end)
                 with suppress(ViewOutdatedError):
                     await until_decided(log, blocked.transaction)
+        if span.start > lookup.view.end and not request.newest_first:  # only a confirmed leader may say so
+            raise _above_end(log, span.start, lookup.view.end)
         _count_as_sent(log, records)
         response = pb.ReadKeyHistoryResponse(records=records, start_offset=rest.start, end_offset=rest.stop)
         return response.SerializeToString()
+
+
+def _above_end(log: LedLog, offset: int, end: int) -> PenstockError:
+    text = (
+        f"partition {log.partition.name}: offset {offset} is beyond the end of the log, {end}. So it is from another "
+        "log, as before a copy, a restore or the loss of a site"
+    )
+    metadata = {"partition": str(log.partition.key.partition), "high_watermark": str(end)}
+    return PenstockError(Reason.OFFSET_ABOVE_END, text, metadata)
 
 
 class _Answer:

@@ -11,14 +11,14 @@ from contextlib import contextmanager, suppress
 
 from penstock.internal.v1 import keys_pb2
 from penstock.node.cluster.forwarding import Effect, leader_of
-from penstock.node.partitions import AppendRequest, Partition
+from penstock.node.partitions import AppendRequest, AppendResult, Partition
 from penstock.node.partitions.keys.conditional_append import (
     Appended,
     Changed,
     KeyAppend,
+    Repeated,
     Uncommitted,
     Verdict,
-    is_repeat,
     later_records,
     submit,
     try_append,
@@ -35,11 +35,11 @@ from penstock.node.requests.keys.reader import KeyReader, check_indexed, in_seve
 from penstock.node.requests.keys.rounds import Round, Rounds, result_of
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
 from penstock.node.requests.validation import check_records, check_size, refuse_producers
+from penstock.node.services.records.key_repeats import KeyRequest, KeyRequestLevel
 from penstock.node.services.records.publish_calls import CALL_BYTES, RECORD_BYTES
 from penstock.node.services.records.publish_messages import batch_of, records_of
-from penstock.node.services.records.repeats import check_repeat
 from penstock.node.services.records.shared_batches import Records
-from penstock.protocol.batch import NOT_STAMPED, header_of, request_stamp
+from penstock.protocol.batch import NOT_STAMPED, header_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keys import partition_of
 from penstock.protocol.reasons import Reason
@@ -113,10 +113,16 @@ class LeaderKeyAppender:
     """The side of the partition's leader."""
 
     def __init__(
-        self, locator: PartitionLocator, logs: LedLogs, reader: KeyReader, confirmer: LeaderConfirmer, most_bytes: int
+        self,
+        locator: PartitionLocator,
+        logs: LedLogs,
+        reader: KeyReader,
+        confirmer: LeaderConfirmer,
+        level: KeyRequestLevel,
+        most_bytes: int,
     ) -> None:
         self._locator, self._logs, self._reader, self._confirmer = locator, logs, reader, confirmer
-        self._limit = AppendLimit(most_bytes)
+        self._level, self._limit = level, AppendLimit(most_bytes)
         self._rounds = Rounds[tuple[Partition, int], KeyAppend, Verdict | Deferred](self._round)
 
     async def append(self, data: bytes, timeout_s: float) -> bytes:
@@ -126,22 +132,29 @@ class LeaderKeyAppender:
         log = self._logs.of(topic, forward.partition, now_s + forward.patience_ms / 1000)
         _check_key_size(topic, request)
         with self._limit.holding(request):
-            publish, records = _as_publish(request, forward.partition)
-            append = await self._checked(topic, request, records, monotonic_ms() + int(1000 * timeout_s))
+            records, named = _records_of(request), None
             if request.request_id:
-                await log.partition.recall_producer(append.header.producer_id)
-            if not (is_repeat(log, append) or request.HasField("partition")):
-                await self._check_other_partitions(log, topic, append, now_s + timeout_s)
-            result = result_of(await (await self._append_if_unchanged(log, append)))
-            if result.duplicate:
-                await check_repeat(log.partition, result.leader_epoch, append.header, publish, records)
+                named = KeyRequest(log, request, records, has_key_stamp=await self._level.is_reached())
+                await named.recall()
+            append = await self._checked(topic, request, records, named, monotonic_ms() + int(1000 * timeout_s))
+            while named is None or (result := await _first_result(log, append, named)) is None:
+                if not request.HasField("partition"):
+                    await self._check_other_partitions(log, topic, append, now_s + timeout_s)
+                if not isinstance(appended := await self._append_if_unchanged(log, append), Repeated):
+                    result = result_of(await appended)
+                    break
         response = pb.AppendToKeyResponse(
             partition=forward.partition, base_offset=result.base_offset, duplicate=result.duplicate
         )
         return response.SerializeToString()
 
     async def _checked(
-        self, topic: TopicInfo, request: pb.AppendToKeyRequest, records: Records, deadline_ms: int
+        self,
+        topic: TopicInfo,
+        request: pb.AppendToKeyRequest,
+        records: Records,
+        named: KeyRequest | None,
+        deadline_ms: int,
     ) -> KeyAppend:
         """Check the records as Publish does, and make their batch."""
         locator = self._locator
@@ -152,8 +165,7 @@ class LeaderKeyAppender:
                 raise
             await locator.late_schemas.catch_up()  # the schema may just not have arrived yet
             check_records(topic, records, wall_ms, locator.schemas)
-        stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
-        built = batch_of(records, wall_ms(), stamp)
+        built = batch_of(records, wall_ms(), named.stamp if named else NOT_STAMPED)
         header, payload = header_of(built), built.SerializeToString()
         check_size(topic, len(payload))
 
@@ -165,8 +177,11 @@ class LeaderKeyAppender:
                 header, payload, ACKS_ALL, wall_ms(), deadline_ms, None, None, present.config.timestamp_type
             )
 
+        def is_repeat() -> bool:
+            return named is not None and named.original() is not None
+
         expected_offset = request.expected_offset if request.HasField("expected_offset") else None
-        return KeyAppend(request.key, expected_offset, header, append_request)
+        return KeyAppend(request.key, expected_offset, is_repeat, append_request)
 
     async def _check_other_partitions(
         self, log: LedLog, topic: TopicInfo, append: KeyAppend, deadline_s: float
@@ -176,11 +191,11 @@ class LeaderKeyAppender:
             return
         log.check_leading()
         await self._confirmer.confirm(log.partition)  # a successor may have the original
-        if not is_repeat(log, append):
+        if not append.is_repeat():
             raise in_several(topic, sorted({*strays, log.partition.key.partition}), "with this append, the key")
 
-    async def _append_if_unchanged(self, log: LedLog, append: KeyAppend) -> Appended:
-        while not is_repeat(log, append):
+    async def _append_if_unchanged(self, log: LedLog, append: KeyAppend) -> Appended | Repeated:
+        while not append.is_repeat():
             next_round_s = loop_s() + SHORT_WAIT_S
             verdict = await self._rounds.join((log.partition, log.leader_epoch), append)
             if isinstance(verdict, Deferred):
@@ -195,7 +210,7 @@ class LeaderKeyAppender:
                 await asyncio.sleep(next_round_s - loop_s())  # an index that cannot go on refuses at once
             else:
                 return result_of(verdict)
-        return submit(log.partition, append)
+        return Repeated()
 
     async def _round(self, lane: tuple[Partition, int], waiting: Round[KeyAppend, Verdict | Deferred]) -> None:
         partition, leader_epoch = lane
@@ -225,17 +240,28 @@ class LeaderKeyAppender:
     async def close(self) -> None:
         """End the rounds."""
         await self._rounds.close()
+        await self._level.close()
 
 
-def _as_publish(request: pb.AppendToKeyRequest, partition: int) -> tuple[PublishRequest, Records]:
-    """Return the call of Publish that would append the same, and its records. Raises what that would."""
-    publish = PublishRequest(partition=partition, request_id=request.request_id, records=request.records)
-    records = records_of(publish)
+async def _first_result(log: LedLog, append: KeyAppend, named: KeyRequest) -> AppendResult | None:
+    """Return the result of the call that this one repeats, once that is committed. None: the log has no such call."""
+    while (original := named.original()) is not None:
+        request = append.request()
+        duplicate = request._replace(header=request.header.stamped(original.stamp))  # nothing of it is stored
+        result = result_of(await submit(log.partition, duplicate))
+        if await named.repeats(original):
+            return result
+    return None
+
+
+def _records_of(request: pb.AppendToKeyRequest) -> Records:
+    """Return the records of the call of Publish that would append the same. Raises what that would."""
+    records = records_of(PublishRequest(request_id=request.request_id, records=request.records))
     for index, record in enumerate(records):
         if record.HasField("key"):
             raise PenstockError(Reason.INVALID_ARGUMENT, f"record {index} has a key: all get that of the request")
         record.key = request.key
-    return publish, records
+    return records
 
 
 def _may_wait(log: LedLog, error: PenstockError) -> bool:

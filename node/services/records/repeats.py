@@ -38,23 +38,30 @@ async def check_repeat(
     original = partition.original_of(header, leader_epoch)
     if original is None:
         raise _not_now(partition)
-    offset, end = original.base_offset, original.base_offset + len(records)
-    compared = slice(1 if end == original.last_offset + 1 else 2)  # the key, or the value too
-    if end > original.last_offset + 1:
-        raise _reused(partition, request, original, f"this call has {len(records)} for the partition")
-    while (offset := max(offset, partition.log_start_offset)) < end:
+    span = range(original.base_offset, original.base_offset + len(records))
+    compared = slice(1 if span.stop == original.last_offset + 1 else 2)  # the key, or the value too
+    if span.stop > original.last_offset + 1:
+        raise reused(partition, request.request_id, original, f"this call has {len(records)} for the partition")
+    for at, content in await stored_records(partition, leader_epoch, span):
+        if content[compared] != content_of(records[at - span.start])[compared]:
+            raise reused(partition, request.request_id, original, f"this call has another record for offset {at}")
+
+
+async def stored_records(partition: Partition, leader_epoch: int, span: range) -> list[tuple[int, _Content]]:
+    """Return the offsets and contents of those committed records of a request id that the log still has."""
+    found, offset = list[tuple[int, _Content]](), span.start
+    while (offset := max(offset, partition.log_start_offset)) < span.stop:
         try:
             batches = await partition.read(PartitionReadRequest(offset, 1, ISOLATION_READ_UNCOMMITTED, leader_epoch))
         except PenstockError as error:
             if error.reason not in {Reason.OFFSET_BELOW_START, Reason.RECORDS_LOST}:
                 raise
-            return  # the records have just been deleted, or no replica has them any more
+            break  # the records have just been deleted, or no replica has them any more
         if not batches:
             raise _not_now(partition)
-        for at, content in _stored(batches[0]):
-            if offset <= at < end and content[compared] != _content(records[at - original.base_offset])[compared]:
-                raise _reused(partition, request, original, f"this call has another record for offset {at}")
+        found += [(at, content) for at, content in _stored(batches[0]) if offset <= at < span.stop]
         offset = batches[0].last_offset + 1
+    return found
 
 
 def _stored(batch: LogBatch) -> Iterator[tuple[int, _Content]]:
@@ -62,21 +69,26 @@ def _stored(batch: LogBatch) -> Iterator[tuple[int, _Content]]:
     contents = contents_of(batch)
     for stored in () if contents is None else contents.survivors():
         record = stored.record
-        yield stored.offset, (record.key, record.value) if isinstance(record, KafkaRecordContent) else _content(record)
+        yield (
+            stored.offset,
+            (record.key, record.value) if isinstance(record, KafkaRecordContent) else content_of(record),
+        )
 
 
-def _content(record: pb.PublishRecord | record_pb2.Record) -> _Content:
+def content_of(record: pb.PublishRecord | record_pb2.Record) -> _Content:
+    """Return a record's key and value, with None for an absent one."""
     return record.key if record.HasField("key") else None, record.value if record.HasField("value") else None
 
 
-def _reused(partition: Partition, request: pb.PublishRequest, original: DuplicateBatch, how: str) -> PenstockError:
+def reused(partition: Partition, request_id: str, original: DuplicateBatch, how: str) -> PenstockError:
+    """Return the error for a call that has the request id of other records. `how` says what differs."""
     base, last = original
     text = (
-        f"partition {partition.name}: request_id {request.request_id!r} was used for the records at offsets {base} to "
+        f"partition {partition.name}: request_id {request_id!r} was used for the records at offsets {base} to "
         f"{last}, but {how}. Repeat a call with the same records, and send other records with a new request_id"
     )
-    place = {"partition": str(request.partition), "base_offset": str(base), "last_offset": str(last)}
-    return PenstockError(Reason.INVALID_ARGUMENT, text, {REUSED_REQUEST_ID: request.request_id, **place})
+    place = {"partition": str(partition.key.partition), "base_offset": str(base), "last_offset": str(last)}
+    return PenstockError(Reason.INVALID_ARGUMENT, text, {REUSED_REQUEST_ID: request_id, **place})
 
 
 def _not_now(partition: Partition) -> PenstockError:

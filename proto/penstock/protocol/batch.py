@@ -91,7 +91,12 @@ def request_stamp(request_id: str) -> ProducerStamp:
 
     So the duplicate detection for producers also recognizes a repeated request (rule 25, docs/internals/adr/0003).
     """
-    digest = int.from_bytes(hashlib.sha256(request_id.encode()).digest(), "big")
+    return stamp_of(request_id.encode())
+
+
+def stamp_of(name: bytes) -> ProducerStamp:
+    """Return the stamp that stands for the name of a request."""
+    digest = int.from_bytes(hashlib.sha256(name).digest(), "big")
     producer_id = -2 - digest % (2**63 - 1)
     return ProducerStamp(producer_id, (digest >> 64) & MAX_EPOCH, (digest >> 96) & MAX_SEQUENCE)
 

@@ -25,7 +25,7 @@ DEFAULT_MAX_BATCH_BYTES = 8 * 1024 * 1024
 MAX_RECORDS_SIZE = 128 * 1024 * 1024
 """Largest uncompressed RecordSet."""
 MAX_COMPACTED_RECORDS_SIZE = MAX_BATCH_BYTES
-"""Largest uncompressed RecordSet in a compacted topic, whose leader reads the records of each append."""
+"""Largest uncompressed RecordSet in a topic whose leader reads the records of each append, as in a compacted one."""
 MAX_BATCH_RECORDS = 1_000_000
 """Most records in a batch."""
 MAX_DURATION_MS = 315_576_000_000_000

@@ -147,7 +147,7 @@ class GetKeyHistoryRequest(_message.Message):
     topic: _builtins.str
     key: _builtins.bytes
     from_offset: _builtins.int
-    """0: the start of the log. Any other offset below that is OFFSET_BELOW_START"""
+    """0: the start of the log. Any other offset below that is OFFSET_BELOW_START, and one beyond its end OFFSET_ABOVE_END."""
     max_records: _builtins.int
     """0: 1,000; at most 10,000. A page also ends after about 4 MiB"""
     partition: _builtins.int
@@ -217,7 +217,9 @@ class AppendToKeyRequest(_message.Message):
     after a tombstone. Otherwise the error is KEY_CHANGED, with the key's present offset unless it is absent.
     """
     request_id: _builtins.str
-    """As in PublishRequest, with which it shares its ids. A repeat gets the result of the call that has appended."""
+    """As in PublishRequest, but each key has its own ids. A repeat gets the result of the call that has appended. If it
+    has other values and expects a later state of the key, the error is INVALID_ARGUMENT.
+    """
     partition: _builtins.int
     """Absent: the partition that the key's hash names. If another one has records of the key, the error is
     KEY_IN_OTHER_PARTITION.

@@ -70,7 +70,8 @@ async def test_a_history_comes_in_pages_with_its_tombstones(topic):
     assert [len(page) for page in await topic.pages(key, max_records=5)] == [5]
     assert await topic.history(key, max_records=2) == [b"0", b"1", None, b"3", b"4"]
     assert await topic.history(key, from_offset=offsets[1]) == [None, b"3", b"4"]
-    assert await topic.history(key, from_offset=10**9) == await topic.history(b"absent") == []
+    assert await topic.history(key, from_offset=offsets[-1] + 1) == await topic.history(b"absent") == []
+    assert (await refusal(topic.history(key, from_offset=10**9))).reason is Reason.OFFSET_ABOVE_END
 
 
 async def test_large_records_come_in_answers_that_any_client_takes(topic):
@@ -147,7 +148,8 @@ async def test_an_append_needs_the_keys_latest_offset_and_a_repeat_gets_its_firs
     assert (await topic.append(key, None, b"5")).base_offset == 5
     repeat = await topic.append(key, None, b"0", b"1", request_id="a")
     assert repeat == pb.AppendToKeyResponse(partition=2, duplicate=True)
-    reused = await refusal(topic.append(neighbour, 2, b"0", b"1", request_id="a"))
+    assert (await topic.append(neighbour, 2, b"0", b"1", request_id="a")).base_offset == 6
+    reused = await refusal(topic.append(key, 5, b"0", b"other", request_id="a"))
     assert (reused.reason, reused.metadata["request_id"]) == (Reason.INVALID_ARGUMENT, "a")
     assert await topic.history(key) == [b"0", b"1", None, None, b"5"]
 

@@ -29,6 +29,7 @@ NOW = 1_700_000_000_000
 HOUR = 3_600_000
 DEFAULTS = TopicConfig()
 COMPACT = TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT)
+INDEXED = TopicConfig(key_index=True)
 
 
 def topic(config: TopicConfig = DEFAULTS) -> TopicInfo:
@@ -114,13 +115,14 @@ def test_where_the_leader_stamps_the_producers_times_do_not_matter() -> None:
 
 def test_a_compacted_topic_takes_keyed_records_only() -> None:
     both = replace(COMPACT, cleanup_policy=common.CLEANUP_POLICY_COMPACT_AND_DELETE)
-    for config in (COMPACT, both):
+    for config in (COMPACT, both, replace(COMPACT, key_index=True)):
         assert taken(batch(NOW, NOW), config)
         assert taken(batch(NOW, key=b""), config)  # an empty key is a key
         records = [NewRecord(b"a", b"1", NOW), NewRecord(b"b", None, NOW), NewRecord(None, b"3", NOW)]
         error = refusal(build(records), config)
         assert (error.reason, error.metadata) == (Reason.KEY_REQUIRED, {"topic": "t", "record": "2"})
     assert taken(batch(key=None), TopicConfig())
+    assert taken(batch(key=None), INDEXED)
 
 
 @pytest.mark.parametrize("compression", COMPRESSIONS)
@@ -143,9 +145,18 @@ def test_keys_are_found_in_every_compression(compression: str) -> None:
     ],
 )
 def test_records_that_are_not_what_the_batch_says_are_refused(sent: record_pb2.RecordBatch, words: str) -> None:
-    error = refusal(sent, COMPACT)
-    assert error.reason is Reason.INVALID_BATCH
-    assert words in error.message
+    for config in (COMPACT, INDEXED):
+        error = refusal(sent, config)
+        assert error.reason is Reason.INVALID_BATCH
+        assert words in error.message
+
+
+def test_an_indexed_topic_refuses_a_malformed_header_also_if_it_is_compacted() -> None:
+    header_tag = record_pb2.Record(headers=[{}]).SerializeToString()[:1]
+    record = record_pb2.Record(key=b"k").SerializeToString() + header_tag + b"\x01\xff"
+    sent = sealed(b"\n" + bytes([len(record)]) + record, 1)
+    for config in (INDEXED, replace(COMPACT, key_index=True)):
+        assert refusal(sent, config).reason is Reason.INVALID_BATCH
 
 
 def test_a_written_zero_is_a_zero() -> None:
@@ -168,6 +179,7 @@ def test_a_compacted_topic_takes_no_more_than_can_be_looked_into_soon() -> None:
     error = refusal(large, COMPACT)
     assert error.reason is Reason.RECORD_TOO_LARGE
     assert str(MAX_COMPACTED_RECORDS_SIZE) in error.message
+    assert refusal(large, INDEXED).reason is Reason.RECORD_TOO_LARGE
     assert taken(large, TopicConfig())
 
 

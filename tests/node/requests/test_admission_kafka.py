@@ -102,11 +102,13 @@ def test_keys_are_found_in_every_compression(compression: str) -> None:
     assert (caught.value.reason, caught.value.metadata) == (Reason.KEY_REQUIRED, {"topic": "t", "record": "200"})
 
 
-def test_a_compacted_topic_takes_smaller_batches_than_others() -> None:
+@pytest.mark.parametrize("config", [COMPACT, TopicConfig(key_index=True)])
+def test_a_compacted_or_indexed_topic_reads_each_batch_and_takes_smaller_ones(config: TopicConfig) -> None:
     sent = build([NewRecord(b"k", bytes(validation.MAX_COMPACTED_RECORDS_SIZE), NOW)], record_pb2.COMPRESSION_ZSTD)
     admit_kafka(as_sent(sent), topic(TopicConfig()), NOW)
+    assert admit_unread_kafka(as_sent(sent), topic(config), NOW, lambda _: True) is None
     with pytest.raises(PenstockError) as caught:
-        admit_kafka(as_sent(sent), topic(COMPACT), NOW)
+        admit_kafka(as_sent(sent), topic(config), NOW)
     assert caught.value.reason is Reason.INVALID_BATCH
 
 

@@ -71,6 +71,8 @@ class Racer(Program):
         super().__init__(world, host)
         self._offsets = {}
         """By key and named partition."""
+        self._ends = {}
+        """By partition, an offset that its log has reached, as far as this program has read."""
         self.timeout_s = 1.0
 
     async def work(self):
@@ -107,14 +109,20 @@ class Racer(Program):
         for key, found in zip(keys, records, strict=True):
             self.ledger.note(key, Get(self.name, began, self.now, found, partition=partition))
             self._offsets[key, partition] = ABSENT if found is None else found.offset
+            if found is not None:
+                self._ends[found.partition] = max(self._ends.get(found.partition, 0), found.offset + 1)
         return True
 
     async def history_of(self, key, partition, start):
-        began = self.now
+        began, ends = self.now, dict(self._ends)
         try:
             found = tuple([record async for record in self._history(key, partition, start)])
         except PenstockError as error:
-            self._refused(error, key, began, partition)
+            if error.reason is not Reason.OFFSET_ABOVE_END:
+                self._refused(error, key, began, partition)
+            # The start may be from a partition that has lost the key since.
+            elif not ends.get(int(error.metadata["partition"]), 0) <= int(error.metadata["high_watermark"]) < start:
+                self.fault(f"{key}: a history from {start}, after reads up to {ends}: {error}", error)
             return False
         self.ledger.note(key, History(self.name, began, self.now, start, found, partition=partition))
         return True

@@ -11,6 +11,7 @@ from penstock.node.requests.keys.confirmation import LeaderConfirmer
 from penstock.node.requests.keys.decisions import DecisionReader
 from penstock.node.requests.keys.leader_reads import LeaderKeyReader
 from penstock.node.services.records.key_appends import LeaderKeyAppender
+from penstock.node.services.records.key_repeats import KeyRequest
 from penstock.storage.keys.runs import Run
 from tests.mutation import Edit, Mutant, failures
 from tests.simulation.keys import scenes
@@ -203,7 +204,7 @@ MUTANTS = [
         "a repeat conflicts with its own records",
         "races",
         ("wrong-result",),
-        Edit(conditional_append, "is_repeat", "return header", "return False and header"),
+        (KeyRequest, "original", lambda _: None),
     ),
     _mutant(
         131,

@@ -371,7 +371,7 @@ async def test_large_invalid_and_unusual_batches_hide_no_record():
         batch = seal(data, request.header)
         world.replica.send(request._replace(header=header_of(batch), payload=batch.SerializeToString()))
     world.replica.replicate()
-    assert await world.offsets(b"0", b"4999") == [[0, 5_000, 15_000], [4_999, 9_999, 19_999]]
+    assert await world.offsets(b"0", b"4999") == [[0, 5_000, 14_999, 15_000], [4_999, 9_999, 14_999, 19_999]]
 
 
 MUTANTS = {

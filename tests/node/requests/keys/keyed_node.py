@@ -15,10 +15,12 @@ from penstock.node.requests.keys import confirmation, decisions, leader_reads
 from penstock.node.requests.keys.calls import NodeCaller
 from penstock.node.requests.keys.reader import KeyReader
 from penstock.node.services.records import key_appends
+from penstock.node.services.records.key_repeats import KeyRequestLevel
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import SubmitRefused
+from penstock.raft.metadata.command import SUPPORTED_LEVEL
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import PartitionKey
 from penstock.v1 import key_service_pb2 as pb
@@ -67,6 +69,7 @@ class KeyedNode(Indexed):
         self.transactions = _TransactionsReplica()
         self.followers = {KEY: following(self.partition.leader_epoch), TRANSACTIONS: following(1, _TransactionsReplica)}
         self.is_follower_silent, self.has_controller = False, True
+        self.feature_level, self.nodes, self.asked_levels = SUPPORTED_LEVEL, {}, []
         self.calls, self.barriers, self.decide = [], 0, lambda _: False
         self.leader_epochs = {KEY: self.partition.leader_epoch, TRANSACTIONS: 1}
         """As the controller has them. This node learns of a change only by a barrier."""
@@ -82,12 +85,15 @@ class KeyedNode(Indexed):
         asker = decisions.DecisionReader(lambda _: 1, lambda _: coordinator, caller, confirmer)
         self.logs, self.reader = leader_reads.LedLogs(locator), KeyReader(locator, caller)
         leader = leader_reads.LeaderKeyReader(self.logs, confirmer, asker)
+        level = KeyRequestLevel(
+            lambda: MetadataImage(feature_level=self.feature_level, nodes=self.nodes), self._require
+        )
         handlers |= {
             leader_reads.READ_METHOD: leader.read_keys,
             leader_reads.HISTORY_METHOD: leader.read_history,
             decisions.METHOD: asker.answer,
             key_appends.METHOD: key_appends.LeaderKeyAppender(
-                locator, self.logs, self.reader, confirmer, 1 << 24
+                locator, self.logs, self.reader, confirmer, level, 1 << 24
             ).append,
         }
         self._router = key_appends.KeyAppendRouter(locator, caller, 1 << 24)
@@ -112,6 +118,12 @@ class KeyedNode(Indexed):
         if not self.has_controller:
             raise SubmitRefused("no controller")
         self._apply_metadata()
+
+    async def _require(self, level, timeout_s):
+        self.asked_levels.append(level)
+        await asyncio.sleep(0.01 if self.has_controller else timeout_s)
+        if not self.has_controller:
+            raise PenstockError(Reason.NOT_SERVING, "no controller")
 
     # ---- what happens
 
@@ -169,9 +181,10 @@ class KeyedNode(Indexed):
             self.topic, 0, key, span, limit, newest_first=newest_first, deadline_s=deadline_s
         )
 
-    async def append_if(self, key, expected_offset, value=b"v", request_id=""):
+    async def append_if(self, key, expected_offset, *values, request_id=""):
+        records = [{"value": value} for value in values or (b"v",)]
         request = pb.AppendToKeyRequest(
-            key=key, expected_offset=expected_offset, records=[{"value": value}], request_id=request_id
+            key=key, expected_offset=expected_offset, records=records, request_id=request_id
         )
         return pb.AppendToKeyResponse.FromString(await self._router.append(self.topic, request, loop_s() + TIMEOUT_S))
 

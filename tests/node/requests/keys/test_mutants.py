@@ -99,7 +99,7 @@ MUTANTS = {
     ),
     "repeats are checked only at first": mutant(
         rules.test_rule_131_a_retry_whose_original_is_committed_during_its_lookup_is_no_conflict,
-        *(conditional_append, "try_append", "if is_repeat(log, append):", "if False:"),
+        *(conditional_append, "try_append", "if append.is_repeat():", "if False:"),
     ),
 }
 

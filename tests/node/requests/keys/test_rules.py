@@ -13,7 +13,7 @@ from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.keys import confirmation, leader_reads
 from penstock.protocol.batch import NewRecord, build, header_of, request_stamp
-from penstock.protocol.reasons import Reason
+from penstock.protocol.reasons import Outcome, Reason
 from penstock.storage import LogBatch
 from penstock.v1 import common_pb2, record_pb2
 from penstock.v1.key_service_pb2 import AppendToKeyResponse
@@ -196,6 +196,16 @@ async def test_rule_129_a_record_that_goes_during_the_lookup_is_not_taken_for_ab
         assert (await refusal(node.append_if(b"k", None))).reason is Reason.KEY_CHANGED
     else:
         assert await getattr(node, call)(b"k") in (b"new", [b"new"])
+
+
+@in_virtual_time
+async def test_a_history_from_the_end_is_empty_and_from_beyond_it_is_refused():
+    node = with_old_value()
+    assert await node.page(b"k", range(1, 9), 100) == ([], range(0))
+    error = await refusal(node.page(b"k", range(2, 9), 100))
+    assert (error.reason, error.metadata["high_watermark"]) == (Reason.OFFSET_ABOVE_END, "1")
+    node.replace_unnoticed()  # its successor may have a longer log
+    assert (await refusal(node.page(b"k", range(2, 9), 100))).outcome is Outcome.RETRIABLE
 
 
 @in_virtual_time
