@@ -1,7 +1,7 @@
 """Lets the clients run where gevent or eventlet has replaced threads by greenlets.
 
 There the blocking clients' event loop is a greenlet like any other thread: its waits and its callbacks take turns with
-the application's. Only heartbeats get a real thread, because they must go on while a greenlet does not
+the application's. Only heartbeats and leases get a real thread, because they must go on while a greenlet does not
 yield. Neither library is imported unless the application has done so.
 """
 

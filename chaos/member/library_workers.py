@@ -68,6 +68,7 @@ class LibraryWorker:
     def _intercept_calls(self) -> None:
         reader: Any = self._consumer._runtime.queue  # noqa: SLF001  no public API shows these calls
         calls = reader._coordinator  # noqa: SLF001  as above
+        reader._watchdog.close()  # noqa: SLF001  its calls would pass by, and the checker must know of each
         calls.take, calls.settle = partial(self._call, calls.take), partial(self._call, calls.settle)
 
     async def _call(self, method: Callable[[Any, int], Awaitable[Any]], request: Any, timeout_ms: int) -> Any:

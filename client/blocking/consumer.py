@@ -506,7 +506,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
 
         With a queue: settle nothing, and return when all settlements so far are durable. Raises LeaseLostError if
-        some since the last commit came after the end of their lease; the others count.
+        some since the last commit were refused because their lease had ended; the others count. A late `done` is
+        refused only if the job was finished, given up or reset meanwhile.
         """
         self._run(self._runtime.commit(offsets))
 
@@ -515,7 +516,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         return self._run(self._runtime.in_group("committed()").fetch_committed(partitions))
 
     def extend(self, *jobs: JobOrMany) -> None:
-        """Renew the leases of jobs, and return when that is durable. process() does this by itself.
+        """Renew the leases of jobs, and return when that is durable. This is needed only after `auto_extend_ms`.
 
         Raises LeaseLostError if some have ended: stop working on its `jobs`. The others are renewed. Jobs that are
         settled are left out, but it is an InvalidRequestError if all are. Raises OutcomeUnknownError after

@@ -92,12 +92,12 @@ class Consumer(ConsumerBase[V, K]):
       a new queue is not ordered.
     - `start`: where the queue begins in a topic that is new to it, "earliest" or "latest". By default the queue
       decides.
-    - `lease_ms`: how long this worker has a job, unless it extends the lease; 1 s to 12 h. The default is the queue's
-      setting, normally 30 s. The jobs of a worker that dies wait this long.
+    - `lease_ms`: how long the jobs of this worker wait if it dies; 1 s to 12 h. The default is the queue's setting,
+      normally 30 s. A living worker extends its leases, also while its event loop is blocked.
     - `auto_extend_ms`: the lease of a job from a poll or an iteration is extended in the background until the job is
-      settled, but for this long at most; up to 7 days. By default only `extend` does that. process() has its own limit.
-    - `max_poll_interval_ms`: this plus the lease is the default of `job_timeout_ms` in process(). Prefer setting
-      `job_timeout_ms`.
+      settled, but for this long at most; up to 7 days. process() has `job_timeout_ms` instead.
+    - `max_poll_interval_ms`: this plus the lease is the default of `auto_extend_ms` and of `job_timeout_ms`, which is
+      normally 5.5 minutes. Prefer setting those.
     - `client_id`: the worker's name, for operators. The default is the host's name with a random suffix.
     """
 
@@ -194,7 +194,7 @@ class Consumer(ConsumerBase[V, K]):
         The list may be empty before the timeout, when the position has reached the ends of the logs by passing offsets
         without records: markers, aborted records, or those that compaction removed.
 
-        With a queue, each is a `Job` whose lease is running. The default is then one job, or up to 500 if the
+        With a queue, each is a `Job` that must be settled. The default is then one job, or up to 500 if the
         application settles that many in a tenth of a second. The answer to a call that is under way may take a second
         longer. A program that holds suspects in their last delivery gets only a limited number of those.
         """
@@ -284,7 +284,8 @@ class Consumer(ConsumerBase[V, K]):
         OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
 
         With a queue: settle nothing, and return when all settlements so far are durable. Raises LeaseLostError if
-        some since the last commit came after the end of their lease; the others count.
+        some since the last commit were refused because their lease had ended; the others count. A late `done` is
+        refused only if the job was finished, given up or reset meanwhile.
         """
         await self._runtime.commit(offsets)
 
@@ -319,15 +320,16 @@ class Consumer(ConsumerBase[V, K]):
         """Settle jobs as done. Also takes collections: `done(await consumer.poll())`.
 
         Settlements are gathered and sent within 100 ms, and `commit` waits until they are durable. Only the first one
-        of a job counts. Handlers may call it, also from their threads.
+        of a job counts. Handlers may call it, also from their threads. Call it also if the lease has ended: the job
+        then does not come again.
         """
         self._runtime.in_queue().settle_by_hand(jobs, DONE)
 
     def again(self, *jobs: JobOrMany, delay_ms: int = 0, reason: str = "", untouched: bool = False) -> None:
         """Put jobs back, for any worker to get after `delay_ms` (at most 366 days). See `done`.
 
-        A job that has had `max_deliveries` attempts is given up instead, with this `reason`. `untouched` is for
-        jobs on which no work was done: this delivery does not count.
+        A job that has had `max_deliveries` attempts is given up instead, with this `reason`, unless it holds its key
+        in an ordered queue. `untouched` is for jobs on which no work was done: this delivery does not count.
         """
         self._runtime.in_queue().settle_by_hand(jobs, UNTOUCHED if untouched else AGAIN, delay_ms, reason)
 
@@ -336,7 +338,7 @@ class Consumer(ConsumerBase[V, K]):
         self._runtime.in_queue().settle_by_hand(jobs, GIVE_UP, 0, reason)
 
     async def extend(self, *jobs: JobOrMany) -> None:
-        """Renew the leases of jobs, and return when that is durable. process() does this by itself.
+        """Renew the leases of jobs, and return when that is durable. This is needed only after `auto_extend_ms`.
 
         Raises LeaseLostError if some have ended: stop working on its `jobs`. The others are renewed. Jobs that are
         settled are left out, but it is an InvalidRequestError if all are. Raises OutcomeUnknownError after

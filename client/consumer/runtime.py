@@ -163,6 +163,8 @@ class ConsumerRuntime:
         self.catch_up = ConsumerCatchUp(self._is_behind)
         if self.queue is not None:
             self.queue.turn = self.catch_up.turn
+            if dependencies.watchdog is not None:
+                self.queue.start_watchdog()
         self.polling = RecordPoller(self.fetcher, self.group, check_reader, self.catch_up)
         self.on_seek: Callable[[TopicPartition, int], int] = lambda _, offset: offset
         """Is told of each seek before it takes effect, and returns the offset at which reading goes on."""

@@ -213,19 +213,19 @@ class BlockingChannel:
         else:
             self._channel = grpc.secure_channel(grpc_target(address), credentials, options)
 
-    def call(self, method: str, request: bytes, metadata: Sequence[tuple[str, str | bytes]], timeout_s: float) -> None:
-        """Make a call, and drop its response. Raises grpc.RpcError."""
+    def call(self, method: str, request: bytes, metadata: Sequence[tuple[str, str | bytes]], timeout_s: float) -> bytes:
+        """Make a call, and return its response. Raises grpc.RpcError."""
         invoke = partial(self._channel.unary_unary(method), request, metadata=metadata)
         if self._loop is None:
-            invoke(timeout=None if clock.is_set() else timeout_s)  # on a replaced clock, the keepalive ends the call
-            return
+            # On a replaced clock, the keepalive ends the call.
+            return bytes(invoke(timeout=None if clock.is_set() else timeout_s))
 
-        async def call() -> None:
+        async def call() -> bytes:
             if self._channel.is_behind:
                 await let_loop_run()
-            await invoke(timeout=timeout_s)
+            return bytes(await invoke(timeout=timeout_s))
 
-        self._loop.run_until_complete(call())
+        return self._loop.run_until_complete(call())
 
     def close(self) -> None:
         """Close the channel."""

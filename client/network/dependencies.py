@@ -46,7 +46,7 @@ class ClientDependencies:
     uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
     """Asks whether a broker uses TLS."""
     watchdog: StartWatchdog | None = HeartbeatThread
-    """Starts the heartbeat thread. With None, there is no such thread."""
+    """Starts the heartbeat thread. With None, there is no such thread, and none for the leases of a queue's worker."""
     watches_exit: bool = True
     """A producer that is open when its event loop or its process ends is closed then."""
     environment: Mapping[str, str] = field(default_factory=lambda: os.environ)

@@ -97,8 +97,19 @@ def heartbeats_go_on() -> None:
     watchdog._thread.join(60)
 
 
+def leases_go_on() -> None:
+    with blocking.Consumer(BOOTSTRAP, topics="orders", queue=f"{HOST}-jobs", lease_ms=600_000) as consumer:
+        lease = next(consumer.jobs()).lease
+        until_ms, lease.until_ms = lease.until_ms, lease.until_ms - 300_000
+        while lease.until_ms <= until_ms:  # no other greenlet runs
+            pass
+        print("extended")
+
+
 if sys.argv[3:] == ["heartbeats"]:  # it needs real nodes
     heartbeats_go_on()
+elif sys.argv[3:] == ["leases"]:  # so does this
+    leases_go_on()
 else:
     asyncio.run(with_asyncio())
     requests_take_turns()

@@ -226,8 +226,21 @@ def test_a_poll_that_finds_only_suspects_beyond_its_limit_ends_at_its_timeout(ti
 @pytest.mark.parametrize("lease_ms", [2_000, 30_000])
 def test_a_batch_of_last_deliveries_alone_is_completed_and_has_its_lease_for_the_work(name, lease_ms):
     world = with_suspects(50, 4, jobs=50, lease_ms=lease_ms, seconds=lambda _: lease_ms / 2_500)
-    world.run_once(BATCHES[name])
+    assert world.run_once(BATCHES[name]) < 10 + 2 * lease_ms / 1000
     assert (world.done, world.stands["a"].partition.totals[:2]) == (world.jobs, [50, 0])
+
+
+def test_a_program_that_extends_a_last_delivery_by_hand_gets_no_others_beside_it():
+    world = with_suspects(80, 4, jobs=80)
+
+    async def program(worker):
+        reader = worker.reader()
+        jobs = await reader.poll(50, 1)
+        for _ in range(6):
+            assert await reader.poll(30, 10) == []
+            await reader.extend(jobs)
+
+    world.run_once(program)
 
 
 def test_a_worker_that_extends_its_leases_gets_its_batch_when_that_ends():
@@ -261,7 +274,7 @@ def test_a_job_that_kills_a_worker_of_batches_is_the_only_dead_letter(timeout_s,
 @pytest.mark.parametrize("count", [1, 100])
 def test_the_jobs_that_a_program_always_leaves_unsettled_become_dead_letters(count):
     async def program(worker):
-        reader = worker.reader()
+        reader = worker.reader(auto_extend_ms=1)
         while True:
             if (job := await reader.next()).offset >= count:
                 await worker.work(job)
@@ -269,6 +282,23 @@ def test_the_jobs_that_a_program_always_leaves_unsettled_become_dead_letters(cou
 
     world = World({"a": count + 50}, seconds=lambda _: 0.01)
     assert world.supervise(program, limit_s=600) == {("a", offset) for offset in range(count)}
+
+
+@pytest.mark.parametrize("program", [pool, reaper, partial(batches, at_empty="waits", size=1), process])
+def test_a_job_that_outlasts_its_lease_runs_once_among_two_workers(program):
+    world = World({"a": 1}, seconds=lambda _: 35)
+    assert world.supervise(program, workers=2) == set()
+    assert (world.starts, world.stands["a"].partition.totals[:3]) == ({("a", 0): 1}, [1, 0, 0])
+
+
+def test_a_polled_job_that_hangs_comes_again_after_the_default_of_the_timeout():
+    world = World({"a": 1}, seconds=lambda _: 3_600)
+    worker = Worker(world, pool)
+    world.run(330)
+    assert world.starts["a", 0] == 1
+    world.run(32)
+    assert world.starts["a", 0] == 2
+    worker.kill()
 
 
 # ---- slots

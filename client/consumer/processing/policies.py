@@ -65,6 +65,11 @@ class Stop:
 
 
 @dataclass(frozen=True, slots=True)
+class DefaultEnd(Stop):
+    """Stands for a `then` that the application has left out. It stops a group, and leaves a job to its queue."""
+
+
+@dataclass(frozen=True, slots=True)
 class Skip:
     """The failure policy that counts the record as done.
 
@@ -102,7 +107,8 @@ End: TypeAlias = Stop | Skip | DeadLetter
 class Retry:
     """The failure policy that calls the handler up to `attempts` times in total, with waits that double.
 
-    After that `then` follows.
+    After that `then` follows. Without `then`, it ends as no policy does: a group stops, and a queue's job becomes a
+    dead letter while the worker goes on. If `attempts` is left out too, the queue decides when.
 
     Records of the same key wait meanwhile. Other records, heartbeats and polling go on. There is no second attempt for
     a record that cannot be parsed.
@@ -111,10 +117,10 @@ class Retry:
     Without `backoff_ms`, a job waits 20 s at first, and at most `max_backoff_ms` or else 10 minutes.
     """
 
-    attempts: int = 5
+    attempts: int = _Default(5)
     backoff_ms: int = _Default(100)
     max_backoff_ms: int = _Default(30_000)
-    then: End = field(default_factory=Stop)
+    then: End = field(default_factory=DefaultEnd)
 
     def __post_init__(self) -> None:
         """Refuse what cannot work."""
@@ -154,12 +160,23 @@ def delay_after(policy: Policy, attempts: int, chance: float) -> int:
 
 
 def for_queue(policy: Policy | None) -> Policy:
-    """Return a policy with the defaults of queues. Without a policy, a job is retried while the queue delivers it."""
-    policy = policy or Retry(MAX_ATTEMPTS)
+    """Return a policy with the defaults of queues. No policy is the same as `Retry()`."""
+    policy = policy or Retry()
     if not isinstance(policy, Retry) or not isinstance(policy.backoff_ms, _Default):
         return policy
     most_ms = QUEUE_MAX_BACKOFF_MS if isinstance(policy.max_backoff_ms, _Default) else policy.max_backoff_ms
     return replace(policy, backoff_ms=min(QUEUE_BACKOFF_MS, most_ms), max_backoff_ms=most_ms)
+
+
+def is_last_attempt(policy: Policy, attempts: int, max_deliveries: int) -> bool:
+    """Return whether the worker gives up a job that has failed so often, because the program has named a number.
+
+    The queue would not: it may have more deliveries, or hold the job's key. A `then` has its turn until the queue's
+    `max_deliveries`, since Stop() puts the job back, and a timeout does not ask the policy.
+    """
+    if not isinstance(policy, Retry) or isinstance(policy.attempts, _Default):
+        return False
+    return attempts >= policy.attempts and (isinstance(policy.then, DefaultEnd) or attempts >= max_deliveries)
 
 
 def unintended_span_ms(policy: Policy | None) -> int | None:

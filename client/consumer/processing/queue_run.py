@@ -1,8 +1,8 @@
 """One run of `Consumer.process` for a queue: passes jobs to handlers, settles them, and ends gracefully.
 
 A job is a record that is leased to this worker, as in Kafka's share groups. To *settle* it is to report it as done, to
-be delivered again, or given up. The queue gives a job up after a number of *attempts*. A delivery is none if it is
-settled as UNTOUCHED, or lost with its worker.
+be delivered again, or given up. A job is given up after a number of *attempts*, unless it holds its key in an ordered
+queue. A delivery is no attempt if it is settled as UNTOUCHED, or lost with its worker.
 
 `HandlerRun` calls the handlers, and this module owns the timer of their time limits. A run ends with `stop`, with the
 first failure that stops it, or when it is cancelled. Then no more handlers are called, and unstarted jobs go back.
@@ -32,6 +32,7 @@ from penstock.client.consumer.processing.handler_run import Attempt, Cause, Hand
 from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
 from penstock.client.consumer.processing.policies import (
     DeadLetter,
+    DefaultEnd,
     Failure,
     HandlerError,
     Policy,
@@ -42,6 +43,7 @@ from penstock.client.consumer.processing.policies import (
     delay_after,
     end_of,
     for_queue,
+    is_last_attempt,
     reason_of,
 )
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, NEVER_MS, UNTOUCHED
@@ -148,6 +150,10 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         free = self._config.concurrency - len(self._running)
         return self._core.wanted(free, self._config.max_in_flight, now_ms)
 
+    def deadline_ms(self, lease: Lease) -> int | None:
+        """See JobHandlers."""
+        return lease.began_ms + self._timeout_ms(lease) if lease in self._running else None
+
     def on_jobs(self) -> None:
         """See JobHandlers."""
         if self._is_stopping:
@@ -184,10 +190,9 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         if self._phase is not Phase.RUNNING or not core.unstarted or not self._reader.is_fit:
             return None
         job = core.first(now_ms)
-        if job is None:
-            return None
         # The lease is extended until well after the handler would count as hung.
-        core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease))
+        if job is None or not core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease)):
+            return None
         attempt = self._running[job.lease] = _JobAttempt(job, task)
         return attempt
 
@@ -264,9 +269,9 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             self._reader.settle(job.lease, UNTOUCHED, now_ms, KEPT_MS)
         else:
             delay_ms = max(least_delay_ms, delay_after(self._policy, job.lease.attempts, self._rng.random()))
-            if job.lease.is_last and not (job.lease.is_settled or job.lease.is_lost):
+            if self._is_last(job.lease) and not (job.lease.is_settled or job.lease.is_lost):
                 _LOG.error("%s is given up after its last attempt: %s", job.lease, TOO_LONG)
-            self._reader.settle(job.lease, AGAIN, now_ms, delay_ms, TOO_LONG)
+            self._settle_failed(job.lease, delay_ms, TOO_LONG)
 
     def _on_failure(self, job: Job, error: BaseException) -> None:
         """Carry out the policy. A handler that has settled its job can only stop the run."""
@@ -274,7 +279,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         lease, now_ms, settle = job.lease, self._reader.now_ms(), self._reader.settle
         failure, chance = failure_of(job, job.lease.attempts, error), self._rng.random()
         action = decide(self._policy, failure, chance)
-        if self._config.on_failure is None and failure.stage == "parse":  # a newer worker may understand it
+        if isinstance(action, DefaultEnd):  # also if it cannot be parsed: a newer worker may understand it
             action = RetryDecision(delay_after(self._policy, job.lease.attempts, chance))
         if isinstance(action, Skip) and isinstance(error, asyncio.CancelledError):  # that is no fault of the job
             action = RetryDecision(delay_after(for_queue(None), job.lease.attempts, chance))
@@ -324,28 +329,38 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         self._fail(stopped_at(failure, ""))
 
     def _settle_failed(self, lease: Lease, delay_ms: int, reason: str) -> tuple[str, bool]:
-        """Put a failed job back. Return the outcome for the log, and whether the queue gives the job up."""
+        """Put a failed job back, or give it up. Return the outcome for the log, and whether it is given up."""
         now_ms = self._reader.now_ms()
         if self._would_be_dropped(lease):
             self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
             return f"put back for {KEPT_MS / 1000:g} s, and {NOT_GIVEN_UP}", False
-        self._reader.settle(lease, AGAIN, now_ms, delay_ms, reason)
-        if lease.is_last:
-            return "given up after its last attempt", True
-        return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back", False
+        if not self._is_last(lease):
+            self._reader.settle(lease, AGAIN, now_ms, delay_ms, reason)
+            return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back", False
+        if lease.is_last:  # the queue gives it up, unless it has got more deliveries meanwhile
+            self._reader.settle(lease, AGAIN, now_ms, delay_ms, reason)
+        else:
+            self._reader.settle(lease, GIVE_UP, now_ms, 0, reason)
+        return "given up after its last attempt", True
+
+    def _is_last(self, lease: Lease) -> bool:
+        """Return whether the job is given up if this attempt fails."""
+        return lease.is_last or is_last_attempt(self._policy, lease.attempts, self._reader.max_deliveries)
 
     def _would_be_dropped(self, lease: Lease) -> bool:
         """Return whether a failure must not count, because a node of 0.21 would drop the job in the end.
 
-        Without a policy, the last delivery is not used at all, since a lease that runs out in it loses the job.
+        If the policy names no end, the last delivery is not used at all: a lease that runs out in it loses the job.
         """
-        spare = self._config.on_failure is None
-        return not self._reader.has_dead_letter_topic and 0 < self._reader.max_deliveries <= lease.attempts + spare
+        if self._reader.has_dead_letter_topic:
+            return False
+        spare = isinstance(end_of(self._policy), DefaultEnd)
+        return self._is_last(lease) or 0 < self._reader.max_deliveries <= lease.attempts + spare
 
     # -- time limits
 
     def _timeout_ms(self, lease: Lease) -> int:
-        return self._config.job_timeout_ms or self._reader.config.max_poll_interval_ms + lease.duration_ms
+        return self._config.job_timeout_ms or self._reader.config.job_timeout_ms(lease.duration_ms)
 
     def _check_timeouts(self) -> None:
         """Check the running handlers against `job_timeout_ms`. A timer repeats this while any are running."""
@@ -365,7 +380,8 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         if attempt.thread is None and self._config.cancel_lost:
             self._count_lost(attempt)
             attempt.interrupt(Cause.TIMEOUT)
-            outcome = "it is cancelled, and the job is " + ("given up" if lease.is_last and not is_kept else "put back")
+            is_given_up = self._is_last(lease) and not is_kept
+            outcome = "it is cancelled, and the job is " + ("given up" if is_given_up else "put back")
         else:
             end = "keeps its job" if is_kept else f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
             outcome = f"it cannot be cancelled, and {end}"

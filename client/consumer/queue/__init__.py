@@ -2,6 +2,6 @@
 
 Pure: `options` (the settings, and what they need of the queue), `jobs` (a leased record), `core` (what is held and
 until when, how many jobs to take, which settlements to send), `suspects` (room for a job that must run alone).
-With IO: `coordinator` (the calls), `reader` (combines them for the consumer).
-Its process() is `processing.queue_run`.
+With IO: `coordinator` (the calls), `watchdog` (the calls of a blocked event loop), `reader` (combines them for the
+consumer). Its process() is `processing.queue_run`.
 """

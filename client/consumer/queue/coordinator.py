@@ -70,6 +70,8 @@ class QueueCoordinatorClient:
         self._session = session
         self._timeout_ms = timeout_ms
         self._address: str | None = None
+        self._answering = ""
+        """The address that has answered the last call."""
         self._find_at_ms = 0
         self._finding: asyncio.Task[None] | None = None
         self._attend_at_ms = 0
@@ -180,7 +182,7 @@ class QueueCoordinatorClient:
             if may_pass(error):
                 self._on_failure(address, error)
             raise
-        self.failing_since_ms, self.last_error, self._has_warned = None, None, False
+        self.failing_since_ms, self.last_error, self._has_warned, self._answering = None, None, False, address
         if answer.paused != self.is_paused:
             self._on_pause(is_paused=answer.paused)
         return answer
@@ -205,6 +207,10 @@ class QueueCoordinatorClient:
         if self._address is not None and is_usable:
             return self._address
         return min(self._session.metadata.addresses(), key=lambda address: failed.get(address, -1))
+
+    def addresses(self) -> list[str]:
+        """Return the address that has answered last, and then the other nodes'. Any thread may ask."""
+        return list(dict.fromkeys((self._answering, *self._session.metadata.catalog.live)))
 
     def avoid(self, addresses: Iterable[str]) -> None:
         """Treat these nodes as if calls to them had just failed."""

@@ -10,13 +10,15 @@ Invariants:
 - A job that is not started soon goes back untouched. So this delivery does not count against its limit, and other
   workers can have it.
 - The first settlement of a job counts. It is sent until it is answered.
+- No job is started that `due_while_blocked` has put back.
 """
 
 from collections import deque
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeAlias
 
-from penstock.client.consumer.queue.jobs import Job, Lease, held_until_ms
+from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.protocol.limits import MAX_SETTLEMENTS, MAX_TAKEN_JOBS
 from penstock.v1 import queue_service_pb2 as pb
 
@@ -48,6 +50,17 @@ class Settlement(NamedTuple):
     reason: str
 
 
+def fill(messages: Any, settlements: Iterable[Settlement]) -> None:
+    """Add settlements to a request's repeated field."""
+    add = messages.add
+    for _, lease, action, delay_ms, reason in settlements:
+        message = add(receipt=lease.receipt, action=action)
+        if reason:
+            message.reason = reason
+        if delay_ms:
+            message.delay.FromMilliseconds(delay_ms)
+
+
 class Pace:
     """The rate at which a worker settles jobs, measured over the time in which it holds any."""
 
@@ -74,12 +87,16 @@ class Pace:
         return int(min(2 * self.jobs, self.jobs * AHEAD_MS / max(self.busy_ms, 1)))
 
 
-class _TakenJobs(NamedTuple):
+@dataclass(slots=True)
+class _TakenJobs:
     """The unstarted jobs of one answer of `size` bytes. They are put back at `return_ms`."""
 
     jobs: deque[Job]
     return_ms: int
     size: int
+    is_returned: bool = False
+    """Another thread puts them back. It sets this before it reads `jobs`, and `start` reads this after it has removed a
+    job. So at least one of the two sees what the other has done, without a lock."""
 
 
 class WorkerCore:
@@ -101,8 +118,8 @@ class WorkerCore:
         self._unsent: list[Settlement] = []
         self._extensions: list[Settlement] = []
         """The extensions that are not sent yet. They never go with a Take, which can take longer to fail."""
-        self._unanswered: dict[int, None] = {}
-        """The numbers of all settlements that are unsent or in flight, ascending."""
+        self._unanswered: dict[int, Settlement] = {}
+        """All settlements that are unsent or in flight, by their ascending numbers."""
         self._pace = Pace()
 
     @property
@@ -136,23 +153,31 @@ class WorkerCore:
     def first(self, now_ms: int) -> Job | None:
         """Return the job that may be started next."""
         while self._taken:
-            job = self._taken[0].jobs[0]
-            if 4 * (job.lease.until_ms - now_ms) >= job.lease.duration_ms:
+            taken = self._taken[0]
+            job = taken.jobs[0]
+            if 4 * (job.lease.until_ms - now_ms) >= job.lease.duration_ms and not taken.is_returned:
                 return job
             self._return_first(now_ms)
         return None
 
-    def start(self, now_ms: int, extend_for_ms: int | None = None) -> None:
-        """Start the job that `first` has returned. Its lease is extended in the background for `extend_for_ms`."""
-        jobs = self._taken[0].jobs
-        lease = jobs.popleft().lease
-        if not jobs:
+    def start(self, now_ms: int, extend_for_ms: int | None = None) -> bool:
+        """Start the job that `first` has returned. Its lease is extended in the background for `extend_for_ms`.
+
+        Return False if another thread has put it back since then.
+        """
+        taken = self._taken[0]
+        lease = taken.jobs.popleft().lease
+        if not taken.jobs:
             self._taken.popleft()
         self.unstarted -= 1
+        if taken.is_returned:
+            self.settle(lease, UNTOUCHED, now_ms)
+            return False
         lease.began_ms = now_ms
         if extend_for_ms is not None:
             lease.extend_until_ms = now_ms + extend_for_ms
         self._watch(lease, now_ms)
+        return True
 
     def _watch(self, lease: Lease, now_ms: int) -> None:
         self.started[lease.receipt] = lease
@@ -177,8 +202,9 @@ class WorkerCore:
             own.is_settled, lease = True, own
             self._pace.jobs += 1
         number = self.last_number = self.last_number + 1
-        self._unanswered[number] = None
-        self._unsent.append(tuple.__new__(Settlement, (number, lease, action, delay_ms, reason)))  # half the cost
+        settlement = tuple.__new__(Settlement, (number, lease, action, delay_ms, reason))  # half the cost
+        self._unanswered[number] = settlement
+        self._unsent.append(settlement)
         self.send_ms = min(self.send_ms, now_ms + LINGER_MS)
 
     def extend(self, lease: Lease) -> Lease:
@@ -186,8 +212,8 @@ class WorkerCore:
         lease = self.started.get(lease.receipt, lease)
         lease.is_extending = True
         self.last_number += 1
-        self._unanswered[self.last_number] = None
-        self._extensions.append(Settlement(self.last_number, lease, EXTEND, 0, ""))
+        extension = self._unanswered[self.last_number] = Settlement(self.last_number, lease, EXTEND, 0, "")
+        self._extensions.append(extension)
         self.send_ms = 0
         return lease
 
@@ -225,14 +251,29 @@ class WorkerCore:
                 if left_ms <= 0:
                     self._unwatch(lease, now_ms)
             elif not lease.is_extending:
-                # A lease is due for extension when half of it is left, and nearly due when 3/5 are left.
-                if 5 * left_ms <= 3 * lease.duration_ms:  # those that are nearly due share the call
+                if lease.is_due(now_ms):
                     self.extend(lease)
                 else:
                     self.due_ms = min(self.due_ms, lease.until_ms - lease.duration_ms // 2)
             if left_ms > 0:
                 self.due_ms = min(self.due_ms, lease.until_ms)
         return ended
+
+    def due_while_blocked(self, now_ms: int, renew_until_ms: Callable[[Lease], int]) -> list[Settlement]:
+        """Return what to send for an event loop that is blocked. Any thread may call it, without a lock.
+
+        These are extensions, the settlements that have no answer, and the jobs that were not started in time. Only the
+        second kind has numbers other than 0. Each collection is copied in one step, since the loop may go on.
+        """
+        started = self.started.copy().values()
+        renewed = (lease for lease in started if lease.is_due(now_ms) and now_ms < renew_until_ms(lease))
+        due = [Settlement(0, lease, EXTEND, 0, "") for lease in renewed]
+        due += [one for one in self._unanswered.copy().values() if one.action != EXTEND]
+        for taken in self._taken.copy():
+            if taken.return_ms <= now_ms:
+                taken.is_returned = True
+                due += [Settlement(0, job.lease, UNTOUCHED, 0, "") for job in taken.jobs.copy()]
+        return due
 
     # -- calls
 
@@ -259,18 +300,19 @@ class WorkerCore:
         """Take the answer to a call. Return the leases that it shows to have been lost.
 
         A call may have been repeated, also by a node. So within its lease, a job that is gone or no longer leased is
-        assumed to have been ended by this settlement.
+        assumed to have been ended by this settlement. A DONE is sent for a lost lease too, and if that is refused, the
+        lease is returned again.
         """
         lost = []
         for (number, lease, action, _, _), result in zip(sent, results, strict=True):
-            if self._unanswered.pop(number, False) is False:  # `forget` has dropped it
+            if self._unanswered.pop(number, None) is None:  # `forget` has dropped it, or another call was answered
                 continue
             if action == EXTEND:
-                is_lost = self._on_extension(lease, result, sent_ms, now_ms)
+                is_lost = self._on_extension(lease, result, sent_ms, now_ms) and not lease.is_lost
             else:
                 is_refused = result != OK and action != UNTOUCHED
-                is_lost = is_refused and (now_ms >= lease.until_ms or (action, result) == (DONE, LOST))
-            if is_lost and not lease.is_lost:
+                is_lost = is_refused and (lease.is_lost or now_ms >= lease.until_ms or (action, result) == (DONE, LOST))
+            if is_lost:
                 lease.is_lost = True
                 lost.append(lease)
         return lost
@@ -279,7 +321,7 @@ class WorkerCore:
         """Return whether the lease is lost."""
         lease.is_extending = False
         if result == OK:
-            lease.until_ms = max(lease.until_ms, held_until_ms(sent_ms, lease.duration_ms))
+            lease.note_extended(sent_ms)
         if lease.is_settled:  # the settlement may have overtaken the extension
             return False
         if result == OK:

@@ -50,9 +50,11 @@ class Lease:
         self.attempts = 1
         """The job's deliveries, without those that were lost: whose lease ran out, or whose worker closed."""
         self.is_last = False
-        """This is the last attempt: the queue gives the job up if it is put back as failed."""
+        """This is the last attempt: the queue gives the job up if it is put back as failed. A job that holds its key in
+        an ordered queue has none."""
         self.is_at_limit = False
-        """The job has had `max_deliveries` or more, so the queue may give it up if this one is lost."""
+        """The job has had `max_deliveries` or more, so the queue may give it up if this one is lost. For a job
+        that holds its key, only lost deliveries count."""
         self.is_only = False
         """`max_deliveries` is 1, so no other worker gets the job, even if this delivery is lost."""
         self.extend_until_ms: int | None = None
@@ -66,6 +68,14 @@ class Lease:
         """The worker has seen `until_ms` pass. An extension may still succeed."""
         self.is_lost = False
         """The coordinator has said that the lease has ended."""
+
+    def note_extended(self, sent_ms: int) -> None:
+        """Note that an extension which was sent at this time has succeeded. Any thread may call it."""
+        self.until_ms = max(self.until_ms, held_until_ms(sent_ms, self.duration_ms))
+
+    def is_due(self, now_ms: int) -> bool:
+        """Return whether to extend the lease. That is needed when half is left, and from 3/5 on it shares a call."""
+        return 5 * (self.until_ms - now_ms) <= 3 * self.duration_ms
 
     def __str__(self) -> str:
         topic, partition, offset = self.place
@@ -109,7 +119,10 @@ def jobs_of(queue: str, response: pb.TakeResponse, sent_ms: int, owner: str) -> 
         lease = job.lease = Lease(queue, message.receipt, location, owner, duration_ms, until_ms)
         if deliveries > 1 or most == 1:
             lease.attempts = deliveries - message.lost_deliveries
-            lease.is_last, lease.is_at_limit = 0 < most <= lease.attempts, 0 < most <= deliveries
+            if response.holds_keys and key is not None:
+                lease.is_at_limit = most <= message.lost_deliveries + 1
+            else:
+                lease.is_last, lease.is_at_limit = 0 < most <= lease.attempts, 0 < most <= deliveries
             lease.is_only = most == 1
         jobs.append(job)
     return jobs

@@ -53,6 +53,10 @@ class QueueConfig:
         if self.start is not None and self.start not in STARTS:
             raise invalid("a queue's start is 'earliest' or 'latest': `penstock queue reset` moves it to a time")
 
+    def job_timeout_ms(self, lease_ms: int) -> int:
+        """Return how long a job may take if the program names no limit."""
+        return self.max_poll_interval_ms + lease_ms
+
     @property
     def needs(self) -> "QueueNeeds":
         """What these settings need of the queue."""
@@ -121,7 +125,8 @@ def check_fits(config: QueueConfig, needs: QueueNeeds, queue: pb.QueueSummary) -
     alter = f"penstock queue alter {shlex.quote(config.queue)}"
     if needs.ordered is not None and needs.ordered != actual.ordered:
         what = "ordered" if actual.ordered else "not ordered"
-        problems.append(f"it is {what}, which cannot be changed, and the consumer has ordered={needs.ordered}")
+        change = f"{alter} --{'' if needs.ordered else 'no-'}ordered"
+        problems.append(f"it is {what}, and the consumer has ordered={needs.ordered} (`{change}`)")
     if needs.dead_letter_topic not in {None, actual.dead_letter_topic}:
         what = (
             f"the dead-letter topic {actual.dead_letter_topic!r}"

@@ -2,7 +2,8 @@
 
 A job is a record that the queue leases to this worker, and a settlement is the worker's result for it. The call Take
 fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions, and `Separation` makes room for jobs
-that must run alone. To *flush* is to send all settlements at once, and wait for their answers.
+that must run alone. To *flush* is to send all settlements at once, and wait for their answers. While the event
+loop is blocked, `LeaseWatchdog` makes the calls of Settle.
 
 Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
 timeout, because the jobs in a response that nobody reads would wait for their leases. For that reason each Take
@@ -36,10 +37,12 @@ from penstock.client.consumer.queue.core import (
     Action,
     Settlement,
     WorkerCore,
+    fill,
 )
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.suspects import Separation
+from penstock.client.consumer.queue.watchdog import LeaseWatchdog, WatchedWorker
 from penstock.client.consumer.queue.wording import Wording
 from penstock.client.errors import (
     LeaseLostError,
@@ -85,6 +88,9 @@ class JobHandlers(Protocol):
 
     def wanted(self, now_ms: int) -> int:
         """Return how many jobs to take now."""
+
+    def deadline_ms(self, lease: Lease) -> int | None:
+        """Return when the job's handler will have run for too long, or None if none runs. Any thread may ask."""
 
     def on_jobs(self) -> None:
         """Note that jobs can be started."""
@@ -183,7 +189,26 @@ class QueueReader:
         """The first leases since the last commit whose settlements came too late, and the number of such leases."""
         self._context = contexts.fresh()
         """The context of the calls and their log lines, which concern all jobs."""
+        self._watchdog: LeaseWatchdog | None = None
         session.connections.cluster.on_gone.append(self._start_afresh)
+
+    def start_watchdog(self) -> None:
+        """Keep the leases also while the event loop is blocked."""
+        worker = WatchedWorker(
+            self.config.queue,
+            self.core,
+            lambda: self._lease_ms,
+            self._settle_timeout_ms,
+            self._coordinator.addresses,
+            self._renew_until_ms,
+            self._on_results_of_watchdog,
+        )
+        self._watchdog = self._context.copy().run(LeaseWatchdog, worker, self._session)
+
+    def _renew_until_ms(self, lease: Lease) -> int:
+        """Return until when the watchdog extends a lease. A blocked loop cancels no handler, so the lease must end."""
+        handlers = self._handlers
+        return (handlers and handlers.deadline_ms(lease)) or lease.extend_until_ms or 0
 
     async def finish(self) -> None:
         """First half of closing: put back all jobs, and send the settlements."""
@@ -203,6 +228,8 @@ class QueueReader:
         """End the tasks and the timer."""
         self._is_closed, self._resume_ms = True, NEVER_MS
         self.separation.leave(self.core)
+        if self._watchdog is not None:
+            self._watchdog.close()
         tasks = self._preparing, self._taking, self._settling, self._watch_task
         await end_tasks([task for task in tasks if task is not None])
         await self._coordinator.close()
@@ -402,7 +429,7 @@ class QueueReader:
     def _hand_out(self, most: int) -> list[Record[Any, Any]]:
         """Return up to `most` jobs. A decoding error is raised only if it concerns the first job."""
         core, now_ms, jobs = self.core, self.now_ms(), list[Record[Any, Any]]()
-        extend_for_ms = self.config.auto_extend_ms
+        extend_for_ms = self.config.auto_extend_ms or self.config.job_timeout_ms(self._lease_ms)
         while len(jobs) < most and (job := core.first(now_ms)) is not None:
             try:
                 decoded = job if self._decoding is None else self._decoding.decode(job)
@@ -410,10 +437,12 @@ class QueueReader:
                 if jobs:
                     break
                 if isinstance(error, UndecodableRecordError):
-                    core.start(now_ms)  # the application gets it in the error, and may never settle it
+                    if not core.start(now_ms):  # the application gets it in the error, and may never settle it
+                        continue
                     self.plan()
                 raise
-            core.start(now_ms, extend_for_ms)
+            if not core.start(now_ms, extend_for_ms):
+                continue
             if decoded is None:
                 core.settle(job.lease, DONE, now_ms)
             else:
@@ -473,7 +502,7 @@ class QueueReader:
                 self._put_back_number = self.core.last_number
 
     def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
-        """Settle a job in the background, unless it is settled. If its lease is lost, the next commit raises that."""
+        """Settle a job in the background, unless it is settled. If that is refused, the next commit raises it."""
         with self.lock:
             self.note_settled(lease, action, now_ms, delay_ms, reason)
         self.plan()
@@ -487,6 +516,9 @@ class QueueReader:
     def _settle_one(self, lease: Lease, action: Action, now_ms: int, delay_ms: int, reason: str) -> None:
         if not lease.is_lost:
             self.core.settle(lease, action, now_ms, delay_ms, reason)
+        elif action == DONE and lease.owner == self._owner:  # it may still count (rule 49)
+            lease.is_over = True  # the loss was reported
+            self.core.settle(lease, action, now_ms)
         elif not lease.is_settled:
             lease.is_settled = True
             self._note_unsettled(lease)
@@ -495,6 +527,7 @@ class QueueReader:
         """See Consumer.extend."""
         self.take_by_hand()
         given = self._leases_of(jobs)
+        self.separation.extended_ms = self.now_ms()
         with self.lock:
             leases = [lease if lease.is_lost else self.core.extend(lease) for lease in given if not lease.is_settled]
         if given and not leases:
@@ -586,10 +619,10 @@ class QueueReader:
         if not self.is_fit and (count or (self._handlers is not None and self.core.unstarted)):
             self._preparing = self._spawn(self._prepare(self._needs), ())
         elif count:
-            is_batch, separation = self._polls_batches and self._handlers is None, self.separation
-            ask = (
-                separation.ask_for_batch(self.core, now_ms, wait_ms) if is_batch else separation.ask(self.core, now_ms)
-            )
+            if is_batch := self._polls_batches and self._handlers is None:
+                ask = self.separation.ask_for_batch(self.core, now_ms, wait_ms, self.config.auto_extend_ms)
+            else:
+                ask = self.separation.ask(self.core, now_ms)
             if ask is None:
                 self._set_timer(now_ms + RETRY_MS, now_ms)
                 self._answer_polls()
@@ -675,7 +708,7 @@ class QueueReader:
         return request
 
     async def _take(self, request: pb.TakeRequest, sent: Sequence[Settlement]) -> None:
-        _fill(request.settlements, sent)
+        fill(request.settlements, sent)
         owner, sent_ms, wait_ms = self._owner, self.now_ms(), 0 if sent else request.wait.ToMilliseconds()
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + wait_ms)
         with self.lock:
@@ -701,12 +734,15 @@ class QueueReader:
 
     async def _settle(self, sent: Sequence[Settlement]) -> None:
         request = pb.SettleRequest(queue=self.config.queue)
-        _fill(request.settlements, sent)
-        sent_ms, (least_ms, most_ms) = self.now_ms(), SETTLE_TIMEOUTS_MS
-        timeout_ms = self._timeout(max(least_ms, min(self._lease_ms // 6, most_ms)))
-        response = await self._coordinator.settle(request, timeout_ms)
+        fill(request.settlements, sent)
+        sent_ms = self.now_ms()
+        response = await self._coordinator.settle(request, self._settle_timeout_ms())
         with self.lock:
             self._on_results(sent, response.results, sent_ms)
+
+    def _settle_timeout_ms(self) -> int:
+        least_ms, most_ms = SETTLE_TIMEOUTS_MS
+        return self._timeout(max(least_ms, min(self._lease_ms // 6, most_ms)))
 
     def _timeout(self, usual_ms: int) -> int:
         since_ms = self._coordinator.failing_since_ms
@@ -718,6 +754,13 @@ class QueueReader:
         self._on_lost(self.core.on_results(sent, results, sent_ms, self.now_ms()))
         if self.is_paused:
             self.return_unstarted()
+
+    def _on_results_of_watchdog(
+        self, sent: Sequence[Settlement], results: Sequence[int], sent_ms: int, answered_ms: int
+    ) -> None:
+        with self.lock:
+            self._on_lost(self.core.on_results(sent, results, sent_ms, answered_ms))
+        self._wake_waiters()
 
     def _on_over(self, leases: Sequence[Lease]) -> None:
         by_hand = [lease for lease in leases if self._is_by_hand(lease)]
@@ -794,16 +837,6 @@ def _each(given: object) -> Iterable[object]:
 def _wake(waiter: "asyncio.Future[None]") -> None:
     if not waiter.done():
         waiter.set_result(None)
-
-
-def _fill(messages: Any, settlements: Iterable[Settlement]) -> None:
-    add = messages.add
-    for _, lease, action, delay_ms, reason in settlements:
-        message = add(receipt=lease.receipt, action=action)
-        if reason:
-            message.reason = reason
-        if delay_ms:
-            message.delay.FromMilliseconds(delay_ms)
 
 
 def _some(leases: Sequence[Lease]) -> str:

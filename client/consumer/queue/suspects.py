@@ -46,6 +46,8 @@ class Separation:
         self._count_tasks = count_tasks
         """Counts what the program runs, since a task that was acknowledged early holds no lease."""
         self.turn: WorkerCore | None = None
+        self.extended_ms = -NEVER_MS
+        """When the program itself has last extended a lease."""
         self._cores: list[WorkerCore] = []
         self._alone: tuple[WorkerCore, Lease] | None = None
         self._probe_ms = 0
@@ -100,12 +102,18 @@ class Separation:
         self._needs_more[core] = has_room
         return Ask(is_busy=True, needs_more=has_room, most_wait_ms=0)
 
-    def ask_for_batch(self, core: WorkerCore, now_ms: int, wait_ms: int) -> Ask | None:
-        """Like `ask`, for a program that polls. If it needs more, its leases are renewed once, for the work."""
+    def ask_for_batch(self, core: WorkerCore, now_ms: int, wait_ms: int, auto_extend_ms: int | None) -> Ask | None:
+        """Like `ask`, for a program that polls. If it needs more, its leases are renewed once, for the work.
+
+        It counts as needing more when it has held a job for most of a lease, or for as long as it has said that its
+        jobs take, by `auto_extend_ms` or an extension. The default of that limit would make it wait for minutes.
+        """
         if _is_held(self._pressed, now_ms):
             return Ask(needs_more=True)
         if (oldest := next(iter(core.started.values()), None)) is not None:
-            left_ms = max(oldest.extend_until_ms or 0, oldest.until_ms - oldest.duration_ms // 4) - now_ms
+            since_ms = max(oldest.began_ms, self.extended_ms)
+            until_ms = oldest.until_ms if auto_extend_ms else since_ms + oldest.duration_ms
+            left_ms = max(oldest.began_ms + (auto_extend_ms or 0), until_ms - oldest.duration_ms // 4) - now_ms
             if left_ms < wait_ms + 1 and any(lease.is_at_limit for lease in core.started.values()):
                 if left_ms <= 0:
                     self._pressed = oldest

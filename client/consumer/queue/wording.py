@@ -2,13 +2,13 @@
 
 from typing import NamedTuple
 
-_IN_TIME = "call done(), again() or give_up() in time, extend() it, or poll fewer"
+_IN_TIME = "call done(), again() or give_up() for each job, and raise auto_extend_ms if the work takes longer"
 
 
 class Wording(NamedTuple):
     """Formats of log lines. They may name `jobs` and `queue`, and some `why`."""
 
-    over: str = f"%(jobs)s was not settled within its lease, and comes again: {_IN_TIME}"
+    over: str = f"%(jobs)s was not settled within its lease, and may come again: {_IN_TIME}"
     last_over: str = f"%(jobs)s was not settled within its last lease, and may be given up: {_IN_TIME}"
     lost: str = "the lease of %(jobs)s has ended: another worker may get it"
     last_lost: str = "the last lease of %(jobs)s has ended, so it may be given up"

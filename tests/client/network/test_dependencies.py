@@ -45,6 +45,7 @@ BESIDE_THE_LOOP = (
     "consumer/processing/daemon_pool.py",
     "consumer/processing/permit.py",
     "consumer/processing/stops.py",
+    "consumer/queue/watchdog.py",
     "bench/",
     "blocking/",
     "celery/",

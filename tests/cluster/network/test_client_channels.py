@@ -171,6 +171,11 @@ def test_heartbeats_go_on_while_a_greenlet_does_not_yield(with_orders, host):
     assert run("hosted_program", with_orders, host, "heartbeats") == ["heartbeat"]
 
 
+@pytest.mark.parametrize("host", ["gevent", pytest.param("eventlet", marks=pytest.mark.nightly)])
+def test_leases_are_extended_while_a_greenlet_does_not_yield(with_orders, host):
+    assert run("hosted_program", with_orders, host, "leases") == ["extended"]
+
+
 def test_a_child_that_closes_its_parents_consumer_leaves_it_in_its_group(with_orders):
     assert run("forking_program", with_orders, "closing_the_parents_consumer") == ["True True"]
 

@@ -48,7 +48,7 @@ async def open_jobs(queue):
     ("error", "policy"),
     [
         (ValueError(), lambda dead: Stop()),
-        (ValueError(), lambda dead: Retry(attempts=2, backoff_ms=0)),
+        (ValueError(), lambda dead: Retry(attempts=2, backoff_ms=0, then=Stop())),
         (SystemExit(2), lambda dead: None),
         (SystemExit(2), lambda dead: Retry(then=DeadLetter(dead))),
     ],

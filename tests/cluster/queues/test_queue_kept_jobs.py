@@ -51,6 +51,51 @@ async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, s
         await process_until(queue, consumer, id, {"done": 3})
 
 
+@pytest.mark.parametrize(
+    ("named", "attempts", "settings"),
+    [
+        ({}, 7, {"max_deliveries": 7}),
+        ({"attempts": 2}, 2, {}),
+        ({"attempts": 5}, 5, {}),
+        ({"attempts": 2}, 2, {"ordered": True}),
+        ({"attempts": 5}, 5, {"ordered": True}),
+    ],
+    ids=str,
+)
+async def test_a_retry_without_an_end_makes_dead_letters_and_the_worker_goes_on(node, named, attempts, settings):
+    async with raw_queue(node, letters=False, **settings) as queue, worker(queue) as consumer:
+        await queue.send(b"bad", b"good", key=b"ada")
+        policy, counts = Retry(backoff_ms=1, **named), {"given_up": 1, "done": 1}
+        statistics = await process_until(queue, consumer, lambda job: 1 / job.offset, counts, on_failure=policy)
+        assert (statistics.failed, statistics.retried, statistics.dead_lettered) == (attempts, attempts - 1, 1)
+
+
+@pytest.mark.usefixtures("short_waits")
+@pytest.mark.parametrize("policy", [None, Retry(backoff_ms=0)])
+async def test_a_job_that_holds_its_key_is_not_said_to_be_given_up(node, caplog, policy):
+    def handle(job):
+        seen.append(job.value)
+        if len(seen) <= 5:
+            fail(job)
+
+    seen = []
+    async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
+        await queue.send(b"old", b"new", key=b"ada")
+        statistics = await process_until(queue, consumer, handle, {"done": 2, "given_up": 0}, on_failure=policy)
+    assert (seen, statistics.retried, statistics.dead_lettered) == ([b"old"] * 6 + [b"new"], 5, 0)
+    assert "given up" not in caplog.text
+
+
+@pytest.mark.usefixtures("short_waits")
+async def test_named_attempts_end_a_job_that_holds_its_key_and_stops_each_worker(node):
+    async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
+        await queue.send(b"bad", key=b"ada")
+        for _ in range(4):  # after two attempts, and then after each up to the queue's fifth
+            with pytest.raises(HandlerError):
+                await consumer.process(fail, on_failure=Retry(attempts=2, then=Stop()))
+        await queue.until(given_up=1, open=0)
+
+
 async def test_a_job_that_stops_its_worker_again_waits(node):
     async with raw_queue(node, letters=False) as queue:
         await queue.send(b"job")

@@ -2,11 +2,13 @@
 
 import asyncio
 import pickle
+import threading
+from contextlib import nullcontext
 
 import pytest
 
 from penstock.client import InvalidRequestError, Job, LeaseLostError, Retry, Skip, blocking
-from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
+from tests.cluster.queues.queueing import GIVE_UP, PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, poll_exactly, process_until, told, worker
 from tests.waiting import until
 
@@ -88,7 +90,7 @@ async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm
     async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
         await suspects(queue, 3, times=2)
         batch = await poll_exactly(consumer, 1)
-        batch[0].lease.until_ms -= LONG_LEASE_MS * 3 // 4
+        batch[0].lease.began_ms -= LONG_LEASE_MS * 3 // 4
         consumer.done(batch + await poll_exactly(consumer, 2))
         await queue.until(done=3)
 
@@ -100,6 +102,7 @@ async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(cal
         assert await consumer.poll(1, 0) == []
         lease = batch[0].lease
         until_ms, lease.until_ms = lease.until_ms, lease.until_ms - LONG_LEASE_MS * 3 // 4
+        lease.began_ms -= LONG_LEASE_MS * 3 // 4
         batch += await poll_exactly(consumer, 1)
         await consumer.commit()
         assert lease.until_ms >= until_ms
@@ -109,7 +112,7 @@ async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(cal
 
 async def test_a_polled_job_keeps_its_lease(calm_cluster):
     """The extension has half of the lease, which must outlast a stall of this process or of any node."""
-    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=12_000, auto_extend_ms=600_000) as consumer:
+    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=12_000) as consumer:
         await queue.send(b"long")
         (job,) = await poll_exactly(consumer, 1)
         until_ms = job.lease.until_ms
@@ -126,7 +129,7 @@ async def test_errors_name_the_lost_jobs(calm_cluster, caplog):
         await until(lambda: "was not settled within its lease" in caplog.text)
         with pytest.raises(LeaseLostError) as extending:
             await consumer.extend(jobs)
-        consumer.done(jobs)
+        consumer.again(jobs)
         with pytest.raises(LeaseLostError) as committing:
             await consumer.commit()
     assert extending.value.jobs == pickle.loads(pickle.dumps(committing.value)).jobs == (jobs[0][:3], jobs[1][:3])
@@ -155,6 +158,101 @@ async def test_both_consumers_give_jobs_by_their_typed_methods(calm_cluster):
         async with worker(queue) as consumer:
             consumer.done(jobs := [await anext(consumer.jobs()), *await consumer.poll_jobs(1, PATIENCE_S)])
         assert [type(job) for job in jobs + await asyncio.to_thread(take_two)] == [Job] * 4
+
+
+# ---- a blocked event loop
+
+
+class Blocker:
+    """A worker in a thread of its own. The job b"blocks" blocks its event loop, and is its last."""
+
+    def __init__(self, queue, way, timeout_ms=None, **settings):
+        self.begun, self.go_on = [], threading.Event()
+        self.consumer = worker(queue, auto_extend_ms=timeout_ms if way == "poll" else None, **settings)
+        work = self._poll() if way == "poll" else self._process(timeout_ms)
+        self._ended = asyncio.create_task(asyncio.to_thread(asyncio.run, work))
+
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        self.go_on.set()
+        await self._ended
+
+    async def blocking_job(self):
+        return await until(lambda: next((job for job in self.begun if job.value == b"blocks"), None))
+
+    async def _handle(self, job):
+        self.begun.append(job)
+        if job.value == b"blocks":
+            self.go_on.wait(2 * PATIENCE_S)
+            self.consumer.stop()
+
+    async def _process(self, timeout_ms):
+        async with self.consumer:
+            await self.consumer.process(self._handle, job_timeout_ms=timeout_ms)
+            await self.consumer.commit()
+
+    async def _poll(self):
+        async with self.consumer:
+            while not self.go_on.is_set():
+                for job in await self.consumer.poll_jobs(2):
+                    await self._handle(job)
+                    self.consumer.done(job)
+            await self.consumer.commit()
+
+
+@pytest.mark.parametrize("way", ["process", "poll"])
+async def test_a_blocked_worker_keeps_its_job_and_settles_the_others(calm_cluster, way):
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(b"quick", b"blocks", b"unstarted")
+        async with Blocker(queue, way, lease_ms=LONG_LEASE_MS) as blocker:
+            lease = (await blocker.blocking_job()).lease
+            await queue.until(done=1, leased=1)
+            (other,) = await queue.take_exactly(1)
+            assert (other.value, other.deliveries) == (b"unstarted", 1)
+            until_ms, lease.until_ms = lease.until_ms, lease.until_ms - LONG_LEASE_MS // 2
+            await until(lambda: lease.until_ms > until_ms)
+        await queue.until(done=2, leased=1, expired=0)
+        assert [job.value for job in blocker.begun] == [b"quick", b"blocks"]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("way", ["process", "poll"])
+async def test_a_blocked_worker_keeps_its_job_for_longer_than_a_lease(calm_cluster, way):
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(b"blocks")
+        async with Blocker(queue, way, lease_ms=12_000) as blocker:
+            await blocker.blocking_job()
+            assert list(await queue.take(wait=20)) == []
+        await queue.until(done=1, expired=0)
+
+
+@pytest.mark.parametrize("way", ["process", "poll"])
+async def test_the_job_of_a_worker_that_stays_blocked_comes_again(calm_cluster, way):
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(b"blocks")
+        async with Blocker(queue, way, timeout_ms=1_000, lease_ms=1_000) as blocker:
+            job = await blocker.blocking_job()
+            (again,) = await queue.take_exactly(1)
+            assert again.deliveries == job.deliveries + 1
+        await queue.until(done=1, open=0)  # the late result counts, and the worker's commit has raised nothing
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+async def test_a_job_is_done_although_the_worker_was_told_that_its_lease_is_lost(calm_cluster, is_given_up):
+    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=1_000, auto_extend_ms=1) as consumer:
+        await queue.send(b"job")
+        (job,) = await poll_exactly(consumer, 1)
+        again = await queue.take_exactly(1)
+        if is_given_up:
+            await queue.settle(again, GIVE_UP)
+        with pytest.raises(LeaseLostError):
+            await consumer.extend(job)
+        consumer.done(job)
+        with pytest.raises(LeaseLostError) if is_given_up else nullcontext():
+            await consumer.commit()
+        await queue.until(done=int(not is_given_up), given_up=int(is_given_up), open=0)
 
 
 # ---- process()

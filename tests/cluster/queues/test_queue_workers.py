@@ -563,7 +563,8 @@ async def test_each_way_to_settle(calm_cluster):
 
 
 async def test_a_lease_that_has_ended_is_reported(calm_cluster, caplog):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue, lease_ms=2000) as consumer:
+    settings = {"lease_ms": 2000, "auto_extend_ms": 1}
+    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue, **settings) as consumer:
         await queue.send(b"1", b"2")
         one, two = await poll_exactly(consumer, 2)
         await queue.until(expired=2)
@@ -571,7 +572,7 @@ async def test_a_lease_that_has_ended_is_reported(calm_cluster, caplog):
         with pytest.raises(LeaseLostError, match="offset 0 has ended"):
             await consumer.extend(one)
         await consumer.commit()
-        consumer.done(two)
+        consumer.again(two)
         with pytest.raises(LeaseLostError, match="offset 1 has ended"):
             await consumer.commit()
         await consumer.commit()

@@ -83,7 +83,7 @@ async def case_a_late_settlement(name):
         return (await summary(name)).counts.leased
 
     await new_queue(name, b"job", lease_ms=1000, max_deliveries=100)
-    async with worker(name) as consumer, worker(name) as other:
+    async with worker(name, auto_extend_ms=1) as consumer, worker(name) as other:
         (job,) = await take(consumer, 1)
         other.done(await take(other, 1))
         await eventually(leased, 0)

@@ -22,9 +22,9 @@ CONNECTION = ContextVar("connection", default=None)
 LEASE_MS = 5000
 
 
-async def case_a_polled_job_loses_its_lease(name):
+async def case_a_polled_job_loses_its_lease_after_auto_extend_ms(name):
     await new_queue(name, b"job", lease_ms=LEASE_MS)
-    async with worker(name) as slow, worker(name) as other:
+    async with worker(name, auto_extend_ms=1) as slow, worker(name) as other:
         (job,) = await take(slow, 1)
         has(await anext(other.jobs()), deliveries=2)
         with raises(LeaseLostError) as caught:

@@ -136,6 +136,67 @@ def test_which_results_are_a_loss(action, result, now_ms, is_lost):
     assert answer(core, result, 1, now_ms) == [lease] * is_lost
 
 
+@pytest.mark.parametrize(("result", "is_refused"), [(OK, False), (GONE, True), (LOST, True)])
+def test_a_done_for_a_lost_lease_is_reported_only_if_it_is_refused(result, is_refused):
+    core = holding(1)
+    lease = core.extend(start(core))
+    assert answer(core, LOST, 1) == [lease]
+    core.settle(lease, DONE, 2)
+    assert answer(core, result, 2) == [lease] * is_refused
+
+
+def due_while_blocked(core, now_ms, renew_until_ms=60_000):
+    return [(one.lease.place[2], one.action) for one in core.due_while_blocked(now_ms, lambda _: renew_until_ms)]
+
+
+def test_a_blocked_worker_extends_started_jobs_up_to_their_limit():
+    core = holding(1)
+    lease = start(core)
+    assert [due_while_blocked(core, now_ms) for now_ms in (3_000, 4_000)] == [[], [(0, EXTEND)]]
+    lease.note_extended(4_000)
+    assert [due_while_blocked(core, now_ms) for now_ms in (7_000, 59_999, 60_000)] == [[], [(0, EXTEND)], []]
+
+
+def test_a_blocked_worker_sends_what_has_no_answer_and_the_first_answer_counts():
+    core = holding(2)
+    core.settle(start(core), DONE, 1)
+    in_flight = core.to_send(with_extensions=False)
+    core.settle(start(core), AGAIN, 2)
+    assert due_while_blocked(core, 1_000) == [(0, DONE), (1, AGAIN)]
+    assert core.on_results(core.due_while_blocked(1_000, None), [OK, OK], 1_000, 1_001) == []
+    assert core.on_results(in_flight, [GONE], 1, 35_000) == answer(core, LOST, 35_000) == []
+    assert (due_while_blocked(core, 35_000), core.held) == ([], 0)
+
+
+@pytest.mark.parametrize("was_chosen", [False, True])
+def test_no_job_is_started_that_was_put_back_for_a_blocked_worker(was_chosen):
+    core = holding(2)
+    assert due_while_blocked(core, UNSTARTED_MS - 1) == []
+    if was_chosen:
+        assert core.first(1) is not None
+    assert due_while_blocked(core, UNSTARTED_MS) == [(0, UNTOUCHED), (1, UNTOUCHED)]
+    if was_chosen:
+        assert not core.start(1)
+    assert (core.first(1), core.unstarted, core.started) == (None, 0, {})
+    assert unsent(core) == [(0, UNTOUCHED), (1, UNTOUCHED)]
+
+
+@pytest.mark.parametrize(
+    ("holds_keys", "key", "lost", "is_last", "is_at_limit"),
+    [
+        (True, b"", 0, False, False),
+        (True, b"ada", 3, False, False),
+        (True, b"ada", 4, False, True),
+        (True, None, 0, True, True),
+        (False, b"ada", 0, True, True),
+    ],
+)
+def test_a_job_that_holds_its_key_has_no_last_attempt(holds_keys, key, lost, is_last, is_at_limit):
+    taken = pb.Job(key=key, deliveries=20, lost_deliveries=lost)
+    (job,) = jobs_of("queue", pb.TakeResponse(jobs=[taken], max_deliveries=5, holds_keys=holds_keys), 0, "owner")
+    assert (job.lease.is_last, job.lease.is_at_limit) == (is_last, is_at_limit)
+
+
 def test_the_first_settlement_is_sent_until_it_is_answered():
     core = holding(2)
     one, two = start(core), start(core)
