@@ -142,6 +142,7 @@ async def test_dead_letters_reach_a_full_topic_from_any_node(cluster, admin):
             await queue.settle(await queue.take_exactly(1), GIVE_UP)
             assert len(await queue.letters(1)) == 1
             await queue.until(dying=0)
+            await admin.trim_topic(queue.dead, "everything")  # or the queue would keep this topic
 
 
 async def test_producers_are_told_why_and_go_on_in_order_when_the_limit_is_raised(cluster, admin, team):

@@ -73,15 +73,9 @@ def _before_deletion(request: QueueHolds, queue: Queue) -> QueueHolds:
 
 async def _ties_to_letters(at: QueueCoordinator, queue: Queue) -> QueueHolds:
     """Return what the queue would lose with its dead-letter topics. One that is deleted has nothing."""
-    topics = at.dependencies.image().topics
-    unwritten = sum(len(parcel.entries) for parcel in queue.context.parcels if parcel.target_id in topics)
     await at.letter_counter.count(queue)
-    return QueueHolds(
-        queue=queue.info.name,
-        jobs_in_letters=_jobs_in_letters(queue),
-        letters=queue.letter_counts.by_partition.total(),
-        unwritten_letters=unwritten,
-    )
+    letters = queue.letter_counts.by_partition.total()
+    return QueueHolds(queue=queue.info.name, jobs_in_letters=_jobs_in_letters(queue), letters=letters)
 
 
 def _jobs_in_letters(queue: Queue) -> int:

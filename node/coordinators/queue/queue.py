@@ -775,14 +775,13 @@ class Queue:
     # ---- dead letters
 
     def parcels_to_send(self) -> list[ParcelOrder]:
-        """Return the parcels to publish next. One whose dead-letter topic is newer than it is readdressed."""
-        context, image, orders = self.context, self._coordinator.image, []
+        """Return the parcels to publish next. One whose queue has another dead-letter topic now is readdressed."""
+        context, orders = self.context, []
         while context.unsent and self._sending < SENDING_PARCELS and self._coordinator.changes < 3 * STEP_CHANGES:
             parcel = next(iter(context.unsent))
             target = context.letter_topic(parcel.source.topic_id)
-            # If the queue names no topic any more, its letters leave the former one, which may be refusing them.
-            may_stay = self.info.settings.dead_letter_topic or (target and target.topic_id == parcel.target_id)
-            is_addressed = bool(may_stay) and parcel.target_id in image.topics
+            # Letters leave a topic that the queue has left: no retry would find them there, and it may refuse them.
+            is_addressed = target is not None and target.topic_id == parcel.target_id
             if target is not None and not is_addressed:
                 parcel.source.repack(parcel)
                 continue

@@ -139,8 +139,8 @@ class StoredPartition:
     totals: list[int] = field(default_factory=list)  # the counters, indexed by `partition.Total`
     entries: dict[int, tuple[int, int, int, SharedEntryState]] = field(default_factory=dict)
     """The open jobs by offset: size, hash of the key, append time, and the rest of their state."""
-    is_ordered: bool = False
-    """Whether the entries were written with the hashes of their keys."""
+    has_unordered: bool = False
+    """Whether it has entries that were written without the hashes of their keys."""
     again_from: int | None = None
     """Set if log records about the partition may be lost. The jobs from this offset on are then delivered again."""
 
@@ -230,7 +230,7 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
             tuple(group.lost_by),
             group.is_done,
         )
-        stored.is_ordered = bool(group.key_hashes)
+        stored.has_unordered = not group.key_hashes
         hashes = group.key_hashes or [0] * len(group.offsets)
         for offset, *size_hash_time in zip(group.offsets, group.sizes, hashes, group.append_times_ms, strict=True):
             stored.entries[offset] = (size_hash_time[0], size_hash_time[1], size_hash_time[2], state)
@@ -238,6 +238,7 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
         for offset, letter_offset in zip(group.offsets, letters.offsets, strict=False):
             letter = LetterPlace(letters.topic_id, letters.partition, letter_offset)
             stored.entries[offset] = (*stored.entries[offset][:3], state._replace(letter=letter))
+    stored.has_unordered &= bool(stored.entries)
 
 
 LOADED_ENTRIES = 5_000
@@ -289,7 +290,7 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
     partition.cursor_epoch = partition.read_epoch = stored.cursor_epoch
     partition.floor, partition.log_start_offset = stored.floor, stored.log_start_offset
     partition.totals[: len(stored.totals)] = stored.totals
-    partition.has_unordered = context.info.settings.ordered and bool(stored.entries) and not stored.is_ordered
+    partition.has_unordered = context.info.settings.ordered and stored.has_unordered
     for count, offset in enumerate(sorted(stored.entries), 1):
         size, hashed, append_time_ms, state = stored.entries.pop(offset)
         entry = Entry(partition, offset, size, hashed, append_time_ms)

@@ -175,7 +175,7 @@ class QueueChanges:
                 _note(info.settings, settings)
                 await self._check_target(info, settings.dead_letter_topic, deadline_s)
                 if settings.dead_letter_topic != info.settings.dead_letter_topic and not is_copy:
-                    await self._check_letters_unneeded(name, settings.dead_letter_topic, deadline_s)
+                    await self._check_letters_unneeded(name, deadline_s)
                 if changes_order := settings.ordered != info.settings.ordered:
                     check_level(self._view.image, QUEUE_ORDER_LEVEL)
                 if changes_order and not is_copy:
@@ -266,14 +266,13 @@ class QueueChanges:
             listing = command_line("penstock queue leases", name, options="--all")
             raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: let them finish, or drop them. `{listing}` lists them")
 
-    async def _check_letters_unneeded(self, name: str, target: str, deadline_s: float) -> None:
+    async def _check_letters_unneeded(self, name: str, deadline_s: float) -> None:
         """Refuse to leave a dead-letter topic whose letters wait, or have the content of jobs (rule 81)."""
         holds = await self._router.call(FIND_HOLDS, QueueHolds(queue=name), deadline_s - loop_s())
         if holds.jobs_in_letters:
             text = f"queue {name!r} has retried jobs ({holds.jobs_in_letters:,}) that need their dead letters"
             raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: change its dead-letter topic when they are finished")
-        # An unwritten letter follows the queue to its default topic, but to no other one (rule 54).
-        if count := holds.letters + (holds.unwritten_letters if target else 0):
+        if count := holds.letters:
             text = f"queue {name!r} has {counted(count, 'dead letter')}, which no retry would find in another topic"
             retry, describe = (command_line(f"penstock queue {verb}", name) for verb in ("retry", "describe"))
             drop = f"`penstock topic trim TOPIC --everything` for each topic of theirs that `{describe}` names"

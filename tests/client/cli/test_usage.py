@@ -91,7 +91,7 @@ def _nobody_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
         ("queue create q --start 2h", "-2h"),
         ("queue create q --max-deliveries 0", "--max-deliveries"),
         ("queue alter q", "nothing to change"),
-        ("queue alter q --ordered", "--ordered"),
+        ("queue alter q --max-deliveries 3 --no-max-deliveries", "cannot be used together"),
         ("queue alter q --dead-letter-topic d --no-dead-letter-topic", "cannot be used together"),
         ("queue delete", "name the queues"),
         ("queue delete q", "--yes"),

@@ -101,19 +101,15 @@ async def test_rule_80_progress_waits_for_the_outputs_of_jobs_and_falls_at_once(
 
 
 async def test_settings_and_deletions_follow_for_the_chosen_queues(sites, queues):
-    _, here = queues
     await sites.admin.create_queue(f"not-{sites.name}", [sites.name])
     async with sites.mirror(groups=[sites.name]):
         await has_settings(sites, await sites.admin.create_queue(sites.name, [sites.name], ordered=True))
         await has_settings(sites, await sites.admin.alter_queue(sites.name, start="by_duration", start_duration_ms=9))
         await sites.admin.delete_queue(sites.name)
         await has_settings(sites, None)
-        await sites.target.create_queue(sites.name, ordered=True)
-        settings = await sites.admin.create_queue(sites.name, [sites.name])
-        await sites.leaves_out("ordered on one side only")
-        await here.call("DeleteQueue")
-        await has_settings(sites, settings)
-        await sites.leaves_out("")
+        await has_settings(sites, await sites.admin.create_queue(sites.name, [sites.name]))
+        await has_settings(sites, await sites.admin.alter_queue(sites.name, ordered=True, max_deliveries=5))
+        await has_settings(sites, await sites.admin.alter_queue(sites.name, reset_max_deliveries=True))
     assert f"not-{sites.name}" not in [one.name for one in await sites.target.list_queues()]
 
 

@@ -111,7 +111,7 @@ def test_a_script_on_a_terminal_is_not_asked_about_what_was_read(shell, admin, t
     monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: False)
     monkeypatch.setattr(typer, "confirm", lambda question, **_: pytest.fail(question))
     admin.create_queue(topic, dead_letter_topic=topic)
-    assert "will not find" not in shell.run("queue", "alter", topic, "--no-dead-letter-topic").err  # it has none
+    shell("queue", "alter", topic, "--no-dead-letter-topic")
     assert not admin.describe_queue(topic).summary.settings.dead_letter_topic
     admin.alter_offsets(f"{topic}-reader", {TopicPartition(topic, at): 5 for at in (0, 1)})
     monkeypatch.setattr(readers, "TIMEOUT_SHARE", 2)  # a busy machine may stall

@@ -165,9 +165,7 @@ def test_a_letter_keeps_neither_its_key_nor_later_records_and_gives_the_same_job
 
 def test_no_command_takes_dead_letters_without_saying_so(shell, admin, jobs):
     give_up(jobs, 3)
-    admin.create_topic(other := f"{jobs.queue}-other", 1)
     for command, words in (
-        (("queue", "alter", jobs.queue, "--dead-letter-topic", other), "3 dead letters"),
         (("queue", "delete", jobs.queue, "--force"), "3 dead letters"),
         (("topic", "trim", jobs.dead, "--everything"), "would lose up to 3 dead letter(s)"),
         (("topic", "alter", jobs.dead, "--config", "retention_ms=1"), "would lose up to 3 dead letter(s)"),
@@ -241,7 +239,23 @@ def test_a_queue_keeps_its_dead_letter_topic_while_a_retried_job_needs_it(admin,
         admin.alter_queue(jobs.queue, dead_letter_topic=other)
     assert refused.value.reason is Reason.QUEUE_IN_USE
     jobs.take_all(1)
+    admin.trim_topic(jobs.dead, "everything")
     assert admin.alter_queue(jobs.queue, dead_letter_topic=other).dead_letter_topic == other
+
+
+@pytest.mark.parametrize("way", ["retry", "trim", "delete"])
+def test_a_queue_keeps_its_dead_letter_topic_while_letters_wait_there(shell, admin, jobs, way):
+    give_up(jobs, 3)
+    admin.create_topic(other := f"{jobs.queue}-other", 1)
+    alter = "queue", "alter", jobs.queue, "--dead-letter-topic", other
+    for options in (("--dry-run",), ("--yes",)):
+        told = shell.run(*alter, *options, code=1).err
+        assert "has 3 dead letters, which no retry would find in another topic: first run `penstock queue retry" in told
+    if way == "retry":
+        assert shell("queue", "retry", jobs.queue)["retried"] == 3
+    else:
+        shell("topic", way, jobs.dead, *["--everything"] * (way == "trim"), "--yes")
+    assert shell(*alter)["settings"]["dead_letter_topic"] == other
 
 
 def test_a_retry_says_that_it_breaks_the_order(shell, admin, jobs):

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -29,6 +30,10 @@ from penstock.client.admin import queues
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.protocol.health_advice import advice_for
+from penstock.protocol.held_keys import holds_keys
+from penstock.v1.queue_service_pb2 import TakeRequest
+from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.conftest import CALM
 from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, lost_answer, tapped
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, seconds
@@ -468,16 +473,61 @@ def test_commands_that_can_let_records_go_say_so(admin, jobs, shell):
     forget = "reset", "--topic", jobs.topic, "--forget"
     for verb, *options in (("purge",), ("reset", "--to", "latest"), forget, ("delete",)):
         assert "finished_retention_ms deletes" in shell.refusal("queue", verb, jobs.queue, *options, code=2)
-    alter = "queue", "alter", jobs.queue
-    jobs.settle(jobs.take(1), GIVE_UP)
+
+
+def test_a_named_topic_can_be_named_again_but_not_left_while_its_letters_wait(admin, jobs, shell):
+    jobs.settle(jobs.create(admin, 1).take(1), GIVE_UP)
     jobs.until(dead=1)
-    assert "letters" not in shell.run(*alter, "--dead-letter-topic", jobs.dead).err
-    admin.create_topic(other := f"{jobs.dead}-2", 1)
-    lost = f"1 dead letter of this queue in {jobs.dead}"
-    assert lost in shell.run(*alter, "--no-dead-letter-topic", code=2).err
-    assert lost in shell.run(*alter, "--dead-letter-topic", other, "--yes").err
-    assert "letters" not in shell.run(*alter, "--no-dead-letter-topic").err
-    assert "letters" not in shell.run(*alter, "--dead-letter-topic", other).err
+    shell("queue", "alter", jobs.queue, "--dead-letter-topic", jobs.dead)
+    assert "has 1 dead letter," in shell.run("queue", "alter", jobs.queue, "--no-dead-letter-topic", code=1).err
+
+
+def test_a_queue_becomes_ordered_while_no_job_is_open_and_repeats_none(admin, jobs, shell):
+    admin.create_queue(jobs.queue, [jobs.topic], lease_ms=600_000)
+    with blocking.Producer(jobs.bootstrap) as producer:
+        for value in (b"first", b"second", b"third"):
+            producer.send(jobs.topic, value, key=b"ada")
+    first = jobs.take(1)
+    assert "has 1 open job" in shell.run("queue", "alter", jobs.queue, "--ordered", code=1).err
+    jobs.settle(first)
+    assert shell("queue", "alter", jobs.queue, "--ordered")["settings"]["ordered"]
+    request = TakeRequest(queue=jobs.queue, topics=[jobs.topic], max_jobs=10)
+    for value in (b"second", b"third"):
+        with grpc.insecure_channel(jobs.bootstrap) as channel:
+            taken = QueueServiceStub(channel).Take(request, timeout=60)
+        assert ([job.value for job in taken.jobs], taken.holds_keys) == ([value], True)
+        jobs.settle(taken.jobs)
+    assert not shell("queue", "alter", jobs.queue, "--no-ordered")["settings"]["ordered"]
+
+
+def test_a_queue_knows_whether_its_deliveries_were_named(admin, jobs, shell):
+    assert holds_keys(admin.create_queue(jobs.queue, ordered=True))
+    assert not holds_keys(admin.alter_queue(jobs.queue, max_deliveries=5))
+    assert not holds_keys(admin.alter_queue(jobs.queue, lease_ms=5_000))
+    assert "holds it" in shell.run("queue", "alter", jobs.queue, "--no-max-deliveries").out
+    assert not holds_keys(admin.create_queue(f"{jobs.queue}-named", ordered=True, max_deliveries=5))
+
+
+def test_health_names_a_job_that_holds_its_key_and_its_advice_works(admin, jobs, shell):
+    def warning():
+        return next((one for one in admin.health().warnings if one.metadata.get("queue") == jobs.queue), None)
+
+    admin.create_queue(jobs.queue, [jobs.topic], ordered=True, lease_ms=600_000)
+    with blocking.Producer(jobs.bootstrap) as producer:
+        for value in (b"old", b"new"):
+            producer.send(jobs.topic, value, key=b"ada")
+    for delay_s in (0, 0, 0, 0, 600):
+        jobs.settle(jobs.take(1), AGAIN, delay=seconds(delay_s))
+    found = wait_until(warning)
+    assert (found.reason, f"{jobs.topic}:0:0, which has failed 5 times" in found.message) == ("JOBS_HOLD_KEYS", True)
+    retry, drop = (shlex.split(one) for one in re.findall(r"`penstock (.*?)`", advice_for(found).remedy))
+    shell(*retry)
+    (old,) = jobs.take(1)
+    assert (old.value, old.deliveries) == (b"old", 6)
+    jobs.settle([old], AGAIN, delay=seconds(600))
+    shell(*drop)
+    assert jobs.take_all(1) == [(1, 1)]
+    wait_until(lambda: not warning())
 
 
 def test_a_pause_is_shown_and_consume_does_not_take_it_for_the_end(shell, admin, jobs):

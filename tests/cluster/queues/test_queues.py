@@ -89,7 +89,7 @@ async def test_each_settlement(calm_cluster):
         assert await queue.settle([extended], EXTEND) == [OK]
         second = await queue.take_exactly(2)
         assert [(job.offset, job.deliveries) for job in second] == [(0, 2), (1, 1)]
-        assert await queue.settle([again, untouched]) == [LOST, LOST]
+        assert await queue.settle([again, untouched], AGAIN) == [LOST, LOST]
         assert await queue.settle(second[:1], AGAIN, reason="still down") == [OK]
         letters = {letter.value: dict(letter.headers) for letter in await queue.letters(2)}
         told = [
@@ -113,7 +113,7 @@ async def test_a_lease_runs_out_and_the_last_delivery_is_given_alone(calm_cluste
         first = await queue.take_exactly(2)
         (held,) = await queue.take(wait=30, lease=seconds(60))
         assert time.monotonic() - began >= 1
-        assert await queue.settle(first) == [LOST, LOST]
+        assert await queue.settle(first, EXTEND) == [LOST, LOST]
         assert await queue.settle([held]) == [OK]
         (poison,) = await queue.take_exactly(1)
         assert values(await queue.letters(1)) == [poison.value]
@@ -269,7 +269,6 @@ async def test_what_is_refused(calm_cluster):
             (Reason.INVALID_ARGUMENT, queue.call("Take", topics=[queue.dead])),
             (Reason.INVALID_ARGUMENT, queue.call("Settle", settlements=[pb.Settlement(receipt=b"x", action=DONE)])),
             (Reason.QUEUE_EXISTS, queue.call("CreateQueue")),
-            (Reason.INVALID_ARGUMENT, queue.call("AlterQueue", settings=pb.QueueSettings(ordered=True))),
             (Reason.INVALID_ARGUMENT, queue.call("AlterQueue", settings=pb.QueueSettings(max_deliveries=0))),
             (Reason.INVALID_ARGUMENT, queue.call("AlterQueue", settings={"dead_letter_topic": queue.topic})),
             (Reason.UNKNOWN_TOPIC, queue.call("AlterQueue", settings={"dead_letter_topic": "no-such"})),
@@ -296,8 +295,8 @@ async def test_leases_and_settlements_outlive_their_coordinator(start_cluster):
         cluster.kill(former)
         rest = await queue.take_exactly(12)
         assert sorted(values([*jobs[:10], *jobs[12:], *rest])) == sorted(numbers(30))
-        assert await queue.settle(jobs) == [GONE] * 10 + [LOST] * 2 + [OK] * 8
-        assert [one.counts.done for one in (await queue.call("ListQueues")).queues] == [18]
+        assert await queue.settle(jobs) == [GONE] * 10 + [OK] * 10  # two of them late
+        assert [one.counts.done for one in (await queue.call("ListQueues")).queues] == [20]
 
 
 async def test_a_new_queue_is_not_full_and_a_waiting_worker_gets_a_large_job(calm_cluster):

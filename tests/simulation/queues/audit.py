@@ -40,11 +40,20 @@ class Open(NamedTuple):
     target: bytes
     lost: int
     is_suspect: bool
+    is_done: bool
     letter: tuple[bytes, int, int] | None
+    key_hash: int | None = None
+    """None: it is written without order."""
 
 
 def _all(entry):
     return entry.deliveries + entry.lost
+
+
+def _holds_key(entry, settings):
+    """Rule 51: whether no failed attempt gives a job up."""
+    is_named = settings.dead_letter_topic or settings.max_deliveries != 5 or settings.default_deliveries_named
+    return bool(entry.key_hash) and settings.ordered and not is_named
 
 
 @dataclass
@@ -65,6 +74,8 @@ class Delivery:
     not_before: float = 0.0
     is_closed: bool = False
     """The record has stopped being open since."""
+    is_overtaken: bool = False
+    """The late DONE of an earlier delivery has ended it."""
 
 
 @dataclass
@@ -282,10 +293,12 @@ class Audit:
         for group in written.entries:
             lease, parcel = group.lease, group.parcel
             state = group.deliveries, group.has_expired, group.due_ms, lease.number, lease.worker
-            entry = Open(*state, parcel.number, parcel.topic_id, group.lost_deliveries, group.suspect, None)
+            entry = Open(*state, parcel.number, parcel.topic_id, group.lost_deliveries, group.suspect, group.is_done, None)
             changed |= dict.fromkeys(group.offsets, entry)
             for offset, at in zip(group.offsets, group.letters.offsets, strict=False):
                 changed[offset] = entry._replace(letter=(group.letters.topic_id, group.letters.partition, at))
+            for offset, hashed in zip(group.offsets, group.key_hashes, strict=False):
+                changed[offset] = changed[offset]._replace(key_hash=hashed)
             for offset in group.offsets if lease.number else ():
                 if lease.number not in account.deliveries[offset]:
                     numbers.add(lease.number)
@@ -333,6 +346,10 @@ class Audit:
 
     def _change(self, account, offset, states, settings, *, is_new):
         old, new = states
+        if old is not None and old.lease and new is None and not (old.key_hash and settings.ordered):
+            account.deliveries[offset][old.lease].is_overtaken = self._is_done_late(account, offset, old)
+        if new is not None and new.is_done:
+            self._check_done_late(account, offset, old, new)
         if old is not None and old.lease and (new is None or new.lease != old.lease):
             self._end_lease(account, offset, old)
         is_retried = (
@@ -347,7 +364,11 @@ class Audit:
             return
         if old is None:
             self._open(account, offset, is_new=is_new)
+            if is_new and settings.ordered and new.key_hash is None:
+                self.breach("KeyOrder", f"{account}: {offset} is opened without order")
         self._count(account, offset, old, new)
+        if old is not None and _holds_key(new, settings):
+            self._check_held(account, offset, old, new)
         if old is not None and old.parcel and old.target != new.target:
             key = str(account), offset, old.target
             self._moved[key] += self._letters[key] + self._moved[key] < self._owed[key]
@@ -357,6 +378,28 @@ class Audit:
             self.facts["invalid delays"] += is_invalid
             if not (is_invalid or (old and old.parcel) or self._is_given_up(account, offset, old, settings)):
                 self.breach("NoJobLost", f"{account}: {offset} is given up without a cause, after {old}")
+
+    def _is_done_late(self, account, offset, old):
+        """Rule 49: whether a worker has said DONE to another delivery since the job's last retry or reset."""
+        return any(
+            one.word == DONE or (offset, one.worker, DONE) in account.accepted
+            for number, one in account.deliveries[offset].items()
+            if number != old.lease and not one.is_closed
+        )
+
+    def _check_done_late(self, account, offset, old, new):
+        """A job that is done stays only for the lease that it had."""
+        if old is None or not old.lease or new.lease != old.lease or not self._is_done_late(account, offset, old):
+            self.breach("NoJobLost", f"{account}: {offset} is {new} without a cause, after {old}")
+        self.facts["keys that waited for a holder"] += 1
+
+    def _check_held(self, account, offset, old, new):
+        """Rule 51: a job that fails beyond the default number of attempts has a delay."""
+        attempts = new.deliveries - bool(new.lease)
+        if old.lease and old.lease != new.lease and not new.parcel and attempts == old.deliveries >= 5:
+            self.facts["held keys"] += 1
+            if not new.due_ms and (offset, "retry") not in account.changed:
+                self.breach("NothingEarly", f"{account}: {offset} holds its key, and comes again at once")
 
     def _open(self, account, offset, *, is_new):
         if offset not in account.records.jobs:
@@ -393,7 +436,7 @@ class Audit:
         if not old.lease:
             return
         delivery, now = account.deliveries[offset][old.lease], self._scheduler.now
-        if delivery.until > now and (offset, old.worker) not in account.changed:
+        if delivery.until > now and not delivery.is_overtaken and (offset, old.worker) not in account.changed:
             self.breach("LeaseHolds", f"{account}: {old.worker} loses {offset} {delivery.until - now:.3f} s early")
         if self.step_s is not None and (over_s := now - delivery.written - delivery.duration_s) > LEASE_LATE_S:
             steps = len(self._stepped_at) - bisect_right(self._stepped_at, now - over_s)
@@ -406,6 +449,8 @@ class Audit:
 
     def _close(self, account, offset, old):
         """Rules 50 and 54: a record is done, has its letter, or goes for a reason that the manual names."""
+        is_late = not old.parcel and self._is_done_late(account, offset, old)
+        self.facts["jobs that were done late"] += is_late
         self._note_closed(account, offset)
         if old.parcel:
             key = str(account), offset, old.target
@@ -417,7 +462,7 @@ class Audit:
             if account.letters[offset] and account.closings[offset] == 1:
                 account.buried.add(offset)
         else:
-            is_done = self._has_said(account, offset, old, DONE)
+            is_done = is_late or self._has_said(account, offset, old, DONE)
             has_cause = is_done or self._may_go(account, offset, old)
             self.facts["done" if is_done else "purged or vanished"] += 1
         if not has_cause:
@@ -447,8 +492,11 @@ class Audit:
         if self._has_said(account, offset, old, GIVE_UP) or self._is_no_job(account, offset):
             return True
         most = settings.max_deliveries
-        if old is None or (old.deliveries >= most and (not old.lease or self._has_failed(account, offset, old))):
-            return old is not None
+        if old is None:
+            return False
+        is_spent = old.deliveries >= most and not _holds_key(old, settings)
+        if is_spent and (not old.lease or self._has_failed(account, offset, old)):
+            return True
         self.facts["suspects that were given up"] += most > 1
         return most == 1 or (not settings.paused and self._was_alone(account, offset, old))
 
@@ -480,7 +528,7 @@ class Audit:
         self.facts["jobs from letters"] += self._is_removed(account.topic_id, account.partition, offset) and bool(
             entry.letter
         )
-        if entry.deliveries > settings.max_deliveries:
+        if entry.deliveries > settings.max_deliveries and not _holds_key(entry, settings):
             self.breach("Deliveries", f"{account}: {offset} has delivery {entry.deliveries}")
         behind_s, ahead_s = self._believed_s()
         # One coordinator notes the end of a back-off by its clock, and the next one may judge it by another.
@@ -491,7 +539,7 @@ class Audit:
         self.facts["delays"] += due > 0
         if due > now + ROUNDING_S and (offset, "retry") not in account.changed:
             self.breach("NothingEarly", f"{account}: {offset} is given {due - now:.3f} s early")
-        for other, state in account.entries.items() if settings.ordered and record.key is not None else ():
+        for other, state in account.entries.items() if entry.key_hash is not None and record.key is not None else ():
             is_alike = other != offset and other < account.cut_at and account.records.jobs[other].key == record.key
             if is_alike and (state.lease or (other < offset and not self._is_no_job(account, other))):
                 self.breach("KeyOrder", f"{account}: {offset} is given while {other} is {state}")
@@ -517,6 +565,8 @@ class Audit:
         delivery, entry = account.deliveries[offset][number], account.entries.get(offset)
         is_accepted = any((offset, worker, action) in account.accepted for action in (DONE, GIVE_UP))
         if until <= self._scheduler.now or delivery.word or is_accepted or (offset, worker) in account.changed:
+            return
+        if delivery.is_overtaken:
             return
         delivery.until = max(delivery.until, until)
         if entry is None or entry.lease != number:
@@ -549,9 +599,11 @@ class Audit:
         self.facts["late settlements"] += result != OK
         is_running = entry is not None and entry.lease == number
         if result == GONE or (result == OK and settlement.action == DONE):
-            is_true = delivery.is_closed
+            is_true = delivery.is_closed or entry.is_done
         elif result == LOST:
             is_true = not is_running
+            if settlement.action == DONE and not (delivery.is_closed or entry.parcel):
+                self.breach("DoneCounts", f"{account}: {worker} has done {offset}, which stays {entry}")
         elif settlement.action == EXTEND:
             is_true = delivery.written >= sent
             self.facts["extensions"] += 1

@@ -50,7 +50,8 @@ class Backup:
             partition = restored.partitions[account.topic_id][account.partition]
             for offset in range(partition.floor, min(partition.cursor, account.cut_at)):
                 is_steady = account.closings[offset] == closings[offset] and (offset in entries or offset >= cursor)
-                if is_steady and offset in account.entries and offset not in partition.entries:
+                is_open = offset in account.entries and not account.entries[offset].is_done
+                if is_steady and is_open and offset not in partition.entries:
                     raise Violation(f"NoJobLost: {account}: a backup lacks {offset}, which is open")
                 if offset in partition.entries and offset not in account.records.jobs:
                     raise Violation(f"OnlyCommitted: {account}: a backup has {offset}, which is no job")

@@ -36,6 +36,8 @@ def check_counters(core):
         _agree("Counters", "dying", context.dying, sum(len(parcel.entries) for parcel in context.parcels))
         entries = [entry for one in partitions for entry in one.entries.values()]
         _agree("Counters", "by_letter", context.by_letter, {one.letter: one for one in entries if one.letter})
+        failing = {one for one in entries if one.key_hash and not one.parcel and one.deliveries - bool(one.lease) >= 5}
+        _agree("Counters", "failing", set(context.failing), failing)
         leased, holdings = [one for one in entries if one.lease], context.suspects._holdings
         jobs = {worker: one.jobs for worker, one in holdings.items()}
         _agree("Counters", "the jobs of each worker", jobs, dict(Counter(one.lease.worker for one in leased)))
@@ -114,13 +116,14 @@ def check_written(core, audit):
             if partition in queue.context.dirty:
                 continue  # by loading
             said = {offset: _written_of(entry) for offset, entry in partition.entries.items()}
-            written = {offset: (*one[:4], one.parcel, *one[-3:]) for offset, one in account.entries.items()}
+            written = {offset: (*one[:4], one.parcel, *one[-5:-1]) for offset, one in account.entries.items()}
             _agree("AllIsWritten", f"in memory, {account}", (partition.cursor, said), (account.cursor, written))
 
 
 def _written_of(entry):
     numbers = _number(entry.lease), _number(entry.parcel)
-    return entry.deliveries, entry.has_expired, entry.due_ms, *numbers, entry.lost, entry.is_suspect, entry.letter
+    troubles = entry.lost, entry.is_suspect, entry.is_done, entry.letter
+    return entry.deliveries, entry.has_expired, entry.due_ms, *numbers, *troubles
 
 
 def _number(numbered):

@@ -6,7 +6,7 @@ from penstock.node.coordinators.queue import administration, core, operations, r
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.messages import DONE, EXTEND, GONE, WorkerResponse
-from penstock.node.coordinators.queue.partition import CoordinatorContext, QueueContext, QueuePartition
+from penstock.node.coordinators.queue.partition import CoordinatorContext, Entry, QueueContext, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.coordinators.queue.suspects import Suspects
 from penstock.node.requests.queues import leader_reads
@@ -150,6 +150,27 @@ MUTANTS = [
         (QueuePartition, "settle", "lease.number == number if number", "True if number"),
     ),
     _mutant(
+        "a late DONE is lost",
+        "49",
+        "a job runs again although its worker has done it",
+        (QueuePartition, "settle", "if is_late else LOST", "if False else LOST"),
+        first_seed=7_000,
+    ),
+    _mutant(
+        "former leases forgotten at loading",
+        "49",
+        "a new coordinator does not count a late DONE",
+        _loaded_without(first_lease=b""),
+        first_seed=7_000,
+    ),
+    _mutant(
+        "a DONE outlives a retry",
+        "49",
+        "the DONE of a delivery before a retry or reset finishes the job",
+        (Entry, "was_given", 'b"" < self.first_lease <= number', "True"),
+        first_seed=7_000,
+    ),
+    _mutant(
         "numbers without the epoch",
         "49",
         "a new coordinator gives the lease numbers of its predecessor again",
@@ -188,6 +209,34 @@ MUTANTS = [
         "a retried record is given while a later one of its key is leased",
         (QueuePartition, "_may_give", " and hashed not in self._leased_keys", ""),
         first_seed=181,
+    ),
+    _mutant(
+        "a late DONE frees the key",
+        "51",
+        "the next job of a key is given while a worker runs the one that was done late",
+        (QueuePartition, "_finish_late", "entry.lease is not None and entry.key_hash", "False"),
+        first_seed=7_000,
+    ),
+    _mutant(
+        "a failing job frees its key",
+        "51",
+        "an ordered queue gives a job up although nobody has asked for dead letters",
+        (Entry, "holds_key", False),
+        first_seed=7_000,
+    ),
+    _mutant(
+        "a held job spins",
+        "51",
+        "a job that holds its key comes again at once",
+        (QueuePartition, "_put_back", "max(delay_ms, least_ms)", "delay_ms"),
+        first_seed=7_000,
+    ),
+    _mutant(
+        "unordered jobs are passed",
+        "51",
+        "a queue that has become ordered opens jobs beside those whose keys it does not know",
+        (QueuePartition, "is_full", "if self.has_unordered:", "if False:"),
+        first_seed=7_000,
     ),
     _mutant(
         "wakes early",

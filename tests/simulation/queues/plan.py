@@ -62,6 +62,9 @@ FIRST_RARE_SEED = 2_000
 PAUSES = {"pause": 0.6, "resume": 0.6}
 """Likewise, from FIRST_PAUSE_SEED on."""
 FIRST_PAUSE_SEED = 5_000
+ORDERS = {"fail": 0.3, "overrun": 0.2, "reorder": 0.15}
+"""Likewise, from FIRST_ORDER_SEED on."""
+FIRST_ORDER_SEED = 7_000
 LIMITS = {
     (core, "RESTATE_BYTES"): (300, 3_000),
     (core, "RESTATE_FACTOR"): (1,),
@@ -96,6 +99,7 @@ def in_small(seed):
     values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (partition, "SOON_MS"): rng.choice((0, 600_000))}
     values[operations, "STATE_PAGE_JOBS"] = rng.choice((2, 5))
     values[letter_counts, "RANGE_OFFSETS"] = 3
+    values[partition, "HELD_MS"], values[partition, "MAX_HELD_MS"] = 100, 1_000
     values[partition, "LISTED_OFFSETS"] = rng.choice((2, 100))
     with ExitStack() as stack:
         for (module, name), value in (values | {(contents, "MAX_JOB_BYTES"): JOB_BYTES}).items():
@@ -153,6 +157,10 @@ def plan_of(seed):
         rng = random.Random(f"{seed} pauses")
         often = rng.choice((0, 1, 1, 3))
         actions += _drawn(rng, {kind: rate * often for kind, rate in PAUSES.items()})
+    if seed >= FIRST_ORDER_SEED:
+        rng = random.Random(f"{seed} orders")
+        often = rng.choice((0, 1, 1, 3))
+        actions += _drawn(rng, {kind: rate * often for kind, rate in ORDERS.items()})
     return tuple(sorted(actions, key=lambda action: action.time))
 
 

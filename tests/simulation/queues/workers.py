@@ -55,7 +55,8 @@ class Worker:
     """One process. `line(request, timeout_s)` returns the queue's id and a WorkerResponse, or raises PenstockError.
 
     `mood.is_calm`: it does each job at once. `mood.rests_until`: it takes nothing before that time.
-    `mood.hangs_until`: it settles nothing before that time.
+    `mood.hangs_until`: it settles nothing before that time. `mood.fails_until`: it puts each job back at once.
+    `mood.overruns_until`: it does each job after the end of its lease.
     """
 
     def __init__(self, name, habits, line, mood, rng):
@@ -115,7 +116,11 @@ class Worker:
 
     async def _handle(self, held):
         rng, action, delay_ms = self._rng, DONE, 0
-        if not self._mood.is_calm:
+        if not self._mood.is_calm and self._scheduler.now < self._mood.fails_until:
+            action = AGAIN
+        elif not self._mood.is_calm and self._scheduler.now < self._mood.overruns_until:
+            await asyncio.sleep(held.lease_s * (1 + rng.random()))
+        elif not self._mood.is_calm:
             while rng.random() < 0.15:
                 await asyncio.sleep(held.lease_s * rng.choice((0.3, 0.8, 1.2)))
                 if await self._settle(held, self._settlement(held, EXTEND, 0)) != OK:

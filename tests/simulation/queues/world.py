@@ -78,7 +78,7 @@ class World:
         self.state = StateLog(self)
         self.logs, self.nodes, self._workers = {}, [], {}
         self.is_calm = False
-        self.rests_until = self.hangs_until = self._outage_until = 0.0
+        self.rests_until = self.hangs_until = self.fails_until = self.overruns_until = self._outage_until = 0.0
         self._letter_limit = 0, 0.0
         self._limits = ExitStack()
         self._produced = 0
@@ -289,6 +289,11 @@ class World:
         info = self._any_queue(rng)
         self._set(info, self._settings(rng, ordered=info.settings.ordered)._replace(paused=info.settings.paused))
 
+    def _reorder(self, rng):
+        """The open jobs stand for those that are opened between the check of such a change and its commit."""
+        info = self._any_queue(rng)
+        self._set(info, info.settings._replace(ordered=not info.settings.ordered))
+
     def _set(self, info, settings, late_s=0.0):
         self._commit(late_s, queues={**self.audit.image.queues, info.name: replace(info, settings=settings)})
 
@@ -406,6 +411,17 @@ class World:
     def _hang(self, rng):
         """For several leases, no job is settled. So batches of suspects reach their last delivery."""
         self.hangs_until = self.scheduler.now + 2 + 4 * rng.random()
+
+    def _fail(self, rng):
+        """For a while each job fails at once, as when a database is down. One queue has the defaults of order."""
+        info = self._any_queue(rng)
+        named = {"dead_letter_topic": "", "max_deliveries": 5, "default_deliveries_named": rng.random() < 0.1}
+        self._set(info, info.settings._replace(ordered=True, **named))
+        self.fails_until = self.scheduler.now + 3 * rng.random()
+
+    def _overrun(self, rng):
+        """For a while each job succeeds, but takes longer than its lease."""
+        self.overruns_until = self.scheduler.now + 2 + 2 * rng.random()
 
     def _change_worker(self, rng):
         number = rng.randrange(len(self._workers))

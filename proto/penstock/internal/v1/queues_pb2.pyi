@@ -446,7 +446,6 @@ class QueueHolds(_message.Message):
     DELETION_FIELD_NUMBER: _builtins.int
     JOBS_IN_LETTERS_FIELD_NUMBER: _builtins.int
     LETTERS_FIELD_NUMBER: _builtins.int
-    UNWRITTEN_LETTERS_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     committed: _builtins.bool
     """answer through a step, so that the state is a committed one"""
@@ -456,8 +455,6 @@ class QueueHolds(_message.Message):
     """
     letters: _builtins.int
     """neither retried nor dropped"""
-    unwritten_letters: _builtins.int
-    """addressed to a topic that exists"""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -478,11 +475,10 @@ class QueueHolds(_message.Message):
         deletion: Global___RecordHold | None = ...,
         jobs_in_letters: _builtins.int = ...,
         letters: _builtins.int = ...,
-        unwritten_letters: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["deletion", b"deletion"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "deletion", b"deletion", "holds", b"holds", "jobs_in_letters", b"jobs_in_letters", "letters", b"letters", "queue", b"queue", "topic_ids", b"topic_ids", "unwritten_letters", b"unwritten_letters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "deletion", b"deletion", "holds", b"holds", "jobs_in_letters", b"jobs_in_letters", "letters", b"letters", "queue", b"queue", "topic_ids", b"topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -111,6 +111,13 @@ def test_the_owner_of_a_token_is_the_argument_of_the_command(name: str) -> None:
     assert name in command.make_context(verb, rest).params.values()
 
 
+@pytest.mark.parametrize("name", NAMES)
+def test_a_queue_and_its_job_are_the_arguments_of_the_command(name: str) -> None:
+    _, _, *rest = _arguments("JOBS_HOLD_KEYS", queue=name, job="-mails:0:7")
+    params = typer.main.get_command(app).commands["queue"].commands["job"].make_context("job", rest).params
+    assert (params["action"], params["name"], list(params["jobs"])) == ("drop", name, ["-mails:0:7"])
+
+
 def test_options_come_before_a_topic_that_looks_like_one() -> None:
     (reason,) = [reason for reason, advice in ADVICE.items() if "topic alter {topic}" in advice.remedy]
     assert _arguments(reason, topic="--yes") == [

@@ -70,7 +70,7 @@ class Queues(Part):
 
     faults_type = QueueFaults
     own_topics = JOBS, LETTERS, *DEFAULT_LETTERS
-    rests_until = hangs_until = 0.0
+    rests_until = hangs_until = fails_until = overruns_until = 0.0
 
     def __init__(self, *, workers_each=2, finish_at_rest=True, deletes_finished=False):
         self._workers_each, self._finish_at_rest = workers_each, finish_at_rest

@@ -73,7 +73,7 @@ class Watch:
         self._check_share(given, at_hand)
 
     def _is_kept_apart(self, leased):
-        is_last = leased.deliveries + leased.lost >= self._info.settings.max_deliveries
+        is_last = leased.used >= self._info.settings.max_deliveries
         return leased.is_suspect and (leased.limit or is_last)
 
     def _due(self, selection, call):

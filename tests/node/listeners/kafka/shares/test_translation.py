@@ -28,6 +28,7 @@ from penstock.node.listeners.kafka.shares.settings import (
     values_of,
 )
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.held_keys import holds_keys
 from penstock.protocol.reasons import Reason
 
 pytestmark = pytest.mark.long
@@ -116,6 +117,11 @@ def test_a_setting_is_shown_and_can_be_deleted(name, value, shown):
     settings = changed(SHARE_DEFAULTS, [(name, value)])
     assert values_of(settings)[name] == shown
     assert changed(settings, [(name, None)]) == SHARE_DEFAULTS
+
+
+def test_an_ordered_queue_holds_keys_unless_its_delivery_limit_is_set():
+    named = changed(SHARE_DEFAULTS._replace(ordered=True), [(DELIVERIES, "5")])
+    assert (holds_keys(named), holds_keys(changed(named, [(DELIVERIES, None)]))) == (False, True)
 
 
 @pytest.mark.parametrize(
