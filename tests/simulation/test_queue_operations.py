@@ -11,6 +11,7 @@ from penstock.node.coordinators.queue.queue import IDLE_MS
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.queues import changes, router
 from penstock.protocol.errors import PenstockError
+from penstock.raft.metadata.command import KEY_INDEX_LEVEL, OLDEST_LEVEL, QUEUE_ORDER_LEVEL
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1 import topic_service_pb2
 from tests.simulation.finishing import TOPIC, failure_of
@@ -78,6 +79,48 @@ def test_a_pause_is_refused_while_a_node_is_too_old():
             with pytest.raises(PenstockError, match=r"needs feature level \d+, which nodes .* upgrade them first"):
                 await s.call(pb.PauseQueueRequest(queue="q"))
             assert not (await s.call(pb.ResumeQueueRequest(queue="q"))).was_paused
+
+    assert failure_of(script) is None
+
+
+@pytest.mark.parametrize(
+    ("request_", "level"),
+    [
+        (pb.AlterQueueRequest(queue="q", settings={"max_deliveries": 7}), OLDEST_LEVEL),
+        (pb.PauseQueueRequest(queue="q"), KEY_INDEX_LEVEL),
+        (pb.AlterQueueRequest(queue="q", settings={"ordered": True}), QUEUE_ORDER_LEVEL),
+        (pb.AlterQueueRequest(queue="q", settings={"max_deliveries": 5}), QUEUE_ORDER_LEVEL),
+    ],
+    ids=["other deliveries", "pause", "order", "default deliveries"],
+)
+def test_a_change_raises_an_upgraded_cluster_to_the_level_that_it_needs(request_, level):
+    async def script(s):
+        await s.queue("q", topics=())
+        await s.call(request_)
+        assert s.image.feature_level == level
+
+    with mock.patch("penstock.node.cluster.controller.core.SUPPORTED_LEVEL", OLDEST_LEVEL):
+        assert failure_of(script) is None
+
+
+def test_beside_an_older_node_the_order_stays_and_the_default_deliveries_can_be_named():
+    async def script(s):
+        await s.queue("q", topics=())
+        with mock.patch.object(changes, "QUEUE_ORDER_LEVEL", s.image.feature_level + 1):  # no node supports it
+            with pytest.raises(PenstockError, match="upgrade them first"):
+                await s.call(pb.AlterQueueRequest(queue="q", settings={"ordered": True}))
+            named = await s.call(pb.AlterQueueRequest(queue="q", settings={"max_deliveries": 5}))
+            assert not named.settings.default_deliveries_named
+
+    assert failure_of(script) is None
+
+
+def test_a_copy_names_the_default_deliveries_only_if_it_says_so():
+    async def script(s):
+        for is_named in (None, True):  # an older backup or mirror says nothing
+            settings = pb.QueueSettings(max_deliveries=5, default_deliveries_named=is_named)
+            copy = await s.call(pb.CreateQueueRequest(queue=f"q{is_named}", settings=settings, is_copy=True))
+            assert copy.settings.default_deliveries_named == bool(is_named)
 
     assert failure_of(script) is None
 

@@ -483,6 +483,7 @@ def test_a_named_topic_can_be_named_again_but_not_left_while_its_letters_wait(ad
 
 
 def test_a_queue_becomes_ordered_while_no_job_is_open_and_repeats_none(admin, jobs, shell):
+    admin.create_topic(jobs.topic, 1)
     admin.create_queue(jobs.queue, [jobs.topic], lease_ms=600_000)
     with blocking.Producer(jobs.bootstrap) as producer:
         for value in (b"first", b"second", b"third"):
@@ -512,6 +513,7 @@ def test_health_names_a_job_that_holds_its_key_and_its_advice_works(admin, jobs,
     def warning():
         return next((one for one in admin.health().warnings if one.metadata.get("queue") == jobs.queue), None)
 
+    admin.create_topic(jobs.topic, 1)
     admin.create_queue(jobs.queue, [jobs.topic], ordered=True, lease_ms=600_000)
     with blocking.Producer(jobs.bootstrap) as producer:
         for value in (b"old", b"new"):

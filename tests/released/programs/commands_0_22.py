@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from subprocess import PIPE
 
-from cases import BOOTSTRAP, deliver, everywhere, has, new_topic, run, take
+from cases import BOOTSTRAP, deliver, everywhere, has, is_since, new_topic, run, take
 from jobs import give_up, new_queue
 
 from penstock.client import Admin, Consumer, Producer, Schema
@@ -111,7 +111,7 @@ async def case_a_script_needs_yes_to_lose_unread_records_or_dead_letters(name):
     await give_up(name)
     await exits(2, f"penstock topic alter {unread} --config retention_ms=1")
     has((await described(unread)).config, retention_ms=None)
-    await exits(2, f"penstock queue alter {name} --dead-letter-topic {unread}")
+    await exits(1 if is_since(0, 23) else 2, f"penstock queue alter {name} --dead-letter-topic {unread}")
 
 
 async def case_a_backup_and_a_restore_that_lack_a_topic_exit_with_10(name):

@@ -93,7 +93,7 @@ def test_rule_53_only_lost_deliveries_give_up_a_job_that_holds_its_key(failures)
 
 def test_a_job_that_has_failed_for_months_is_restored_with_its_key():
     stand, restored = ordered(), ordered()
-    fail(stand, 1)
+    fail(stand, 5)
     stand.partition.entries[0].deliveries = MAX_DELIVERIES - 2
     fail(stand, 5)
     for page in pages_of(stand):
