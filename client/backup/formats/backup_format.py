@@ -177,6 +177,8 @@ _OPTIONAL = (
 """The fields that are left out while they have these values."""
 _PRIORITIES_LACKING = "its priorities (restore with version 0.21 to keep them)"
 """Manifests of version 0.21 have this note among the `other_topics` of a queue with priorities. It is no topic."""
+_NAMED_DEFAULT = "default_deliveries_named"
+"""This setting of a queue is stored beside the others, since an older restore fails at a setting that it lacks."""
 _Entry = TypeVar("_Entry")
 FOLDER = "backups/"
 SUFFIX = ".json"
@@ -352,6 +354,9 @@ def backup_at(path: str) -> str | None:
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Serialize a manifest as JSON, with its format number and checksum."""
     fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one not in _OPTIONAL))
+    for queue in fields.get("queues", ()):
+        if queue["settings"].pop(_NAMED_DEFAULT, False):
+            queue[_NAMED_DEFAULT] = True
     backup = _text(fields | {"requires": ["catalog"]} if manifest.catalog else fields)
     return f'{{"format":{FORMAT},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
 
@@ -401,6 +406,7 @@ def _offset(offset: dict[str, Any]) -> GroupOffsetBackup:
 
 def _queue(queue: dict[str, Any]) -> QueueBackup:
     settings = queue["settings"] | queue.get("priority_settings", {})  # version 0.21 has stored these apart
+    settings |= {_NAMED_DEFAULT: True} if queue.get(_NAMED_DEFAULT) else {}
     other_topics = tuple(one for one in queue["other_topics"] if one != _PRIORITIES_LACKING)
     return _entry(QueueBackup, queue, settings=settings, topics=tuple(queue["topics"]), other_topics=other_topics)
 

@@ -110,10 +110,11 @@ def test_a_new_cluster_goes_on_where_the_queue_was(shell, admin, jobs, tmp_path,
     jobs.settle(taken[2:3], AGAIN, delay=seconds(3600))
     jobs.settle(taken[3:4], AGAIN)
     jobs.until(given_up=2, dying=0)
-    admin.create_queue("unused", start_duration_ms=5_000)
+    admin.create_queue("unused", start_duration_ms=5_000, max_deliveries=5)
     place = tmp_path / "backups"
     assert shell("backup", "create", place)["queues"] == 2
     assert document_of(place)["format"] == 4
+    assert not any("default_deliveries_named" in one["settings"] for one in document_of(place)["backup"]["queues"])
     assert [one["name"] for one in document_of(place)["backup"]["topics"]] == [jobs.dead, jobs.topic]
     with new_node(tmp_path / "new") as address, blocking.Admin(address) as new, grpc.insecure_channel(address) as to:
         restore = Commands(capsys, address)

@@ -698,6 +698,28 @@ def history_25() -> World:
     return world
 
 
+def history_26() -> World:
+    """A queue becomes ordered, and its default deliveries are named: too early, without saying so, and in time."""
+
+    def alter_queue(*, changes_order: bool = False, **settings: bool) -> None:
+        info, record = world.image.queues.get("q"), settings_record(QueueSettings()._replace(**settings))
+        epoch = info.queue_epoch if info else 0
+        world.do(alter_queue=pb.AlterQueue(name="q", queue_epoch=epoch, settings=record, changes_order=changes_order))
+
+    world = World.with_nodes(3, level=25)
+    alter_queue()
+    alter_queue(ordered=True, changes_order=True)
+    alter_queue(default_deliveries_named=True)
+    world.supported_level = 26
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=26))
+    alter_queue(ordered=True)
+    alter_queue(ordered=True, changes_order=True)
+    alter_queue(ordered=True, default_deliveries_named=True)
+    return world
+
+
 def _copy_users(world: World) -> None:
     """A user with two tokens is copied; a stale step; one token is revoked here, and one at the source."""
     tokens = [pb.TokenRecord(token_id=name, hash=bytes(32)) for name in "ab"]
@@ -800,6 +822,7 @@ HISTORIES = {
     23: history_23,
     24: history_24,
     25: history_25,
+    26: history_26,
 }
 
 

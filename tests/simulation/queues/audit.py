@@ -50,10 +50,10 @@ def _all(entry):
     return entry.deliveries + entry.lost
 
 
-def _holds_key(entry, settings):
-    """Rule 51: whether no failed attempt gives a job up."""
+def _holds_keys(settings):
+    """Rule 51: whether no failed attempt gives up a job that has a key."""
     is_named = settings.dead_letter_topic or settings.max_deliveries != 5 or settings.default_deliveries_named
-    return bool(entry.key_hash) and settings.ordered and not is_named
+    return settings.ordered and not is_named
 
 
 @dataclass
@@ -293,7 +293,9 @@ class Audit:
         for group in written.entries:
             lease, parcel = group.lease, group.parcel
             state = group.deliveries, group.has_expired, group.due_ms, lease.number, lease.worker
-            entry = Open(*state, parcel.number, parcel.topic_id, group.lost_deliveries, group.suspect, group.is_done, None)
+            entry = Open(
+                *state, parcel.number, parcel.topic_id, group.lost_deliveries, group.suspect, group.is_done, None
+            )
             changed |= dict.fromkeys(group.offsets, entry)
             for offset, at in zip(group.offsets, group.letters.offsets, strict=False):
                 changed[offset] = entry._replace(letter=(group.letters.topic_id, group.letters.partition, at))
@@ -367,7 +369,7 @@ class Audit:
             if is_new and settings.ordered and new.key_hash is None:
                 self.breach("KeyOrder", f"{account}: {offset} is opened without order")
         self._count(account, offset, old, new)
-        if old is not None and _holds_key(new, settings):
+        if old is not None and new.key_hash and _holds_keys(settings):
             self._check_held(account, offset, old, new)
         if old is not None and old.parcel and old.target != new.target:
             key = str(account), offset, old.target
@@ -494,7 +496,7 @@ class Audit:
         most = settings.max_deliveries
         if old is None:
             return False
-        is_spent = old.deliveries >= most and not _holds_key(old, settings)
+        is_spent = old.deliveries >= most and not (old.key_hash and _holds_keys(settings))
         if is_spent and (not old.lease or self._has_failed(account, offset, old)):
             return True
         self.facts["suspects that were given up"] += most > 1
@@ -528,7 +530,7 @@ class Audit:
         self.facts["jobs from letters"] += self._is_removed(account.topic_id, account.partition, offset) and bool(
             entry.letter
         )
-        if entry.deliveries > settings.max_deliveries and not _holds_key(entry, settings):
+        if entry.deliveries > settings.max_deliveries and not (record.key is not None and _holds_keys(settings)):
             self.breach("Deliveries", f"{account}: {offset} has delivery {entry.deliveries}")
         behind_s, ahead_s = self._believed_s()
         # One coordinator notes the end of a back-off by its clock, and the next one may judge it by another.

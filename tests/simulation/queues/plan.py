@@ -62,9 +62,11 @@ FIRST_RARE_SEED = 2_000
 PAUSES = {"pause": 0.6, "resume": 0.6}
 """Likewise, from FIRST_PAUSE_SEED on."""
 FIRST_PAUSE_SEED = 5_000
-ORDERS = {"fail": 0.3, "overrun": 0.2, "reorder": 0.15}
+ORDERS = {"fail": 0.15, "overrun": 0.15, "reorder": 0.1}
 """Likewise, from FIRST_ORDER_SEED on."""
 FIRST_ORDER_SEED = 7_000
+LEAVING_TIME = {*WORK, "replace", "retry", "change_worker"}
+"""Half of the worlds with ORDERS have only these other actions, so that a job has time for several deliveries."""
 LIMITS = {
     (core, "RESTATE_BYTES"): (300, 3_000),
     (core, "RESTATE_FACTOR"): (1,),
@@ -160,6 +162,8 @@ def plan_of(seed):
     if seed >= FIRST_ORDER_SEED:
         rng = random.Random(f"{seed} orders")
         often = rng.choice((0, 1, 1, 3))
+        if often and rng.random() < 0.5:
+            actions = [action for action in actions if action.kind in LEAVING_TIME]
         actions += _drawn(rng, {kind: rate * often for kind, rate in ORDERS.items()})
     return tuple(sorted(actions, key=lambda action: action.time))
 

@@ -417,11 +417,15 @@ class World:
         info = self._any_queue(rng)
         named = {"dead_letter_topic": "", "max_deliveries": 5, "default_deliveries_named": rng.random() < 0.1}
         self._set(info, info.settings._replace(ordered=True, **named))
-        self.fails_until = self.scheduler.now + 3 * rng.random()
+        self.fails_until = self.scheduler.now + 2 + 3 * rng.random()
+        self._produce(rng)
 
     def _overrun(self, rng):
         """For a while each job succeeds, but takes longer than its lease."""
+        info = self._any_queue(rng)
+        self._set(info, info.settings._replace(ordered=rng.random() < 0.8, max_deliveries=6))
         self.overruns_until = self.scheduler.now + 2 + 2 * rng.random()
+        self._produce(rng)
 
     def _change_worker(self, rng):
         number = rng.randrange(len(self._workers))

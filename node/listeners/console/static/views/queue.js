@@ -189,7 +189,7 @@ function drawSettings(element, { settings, counts, coordinator }) {
   const start = settings.start === "QUEUE_START_BY_DURATION" ? `${exactDuration(settings.start_duration ?? "0s")} back` : word(settings.start, "QUEUE_START_");
   const rows = [
     ["lease", exactDuration(settings.lease), "For how long a worker holds a job, unless it asks for another time"],
-    ["max_deliveries", count(settings.max_deliveries), "After so many, a job is given up"],
+    ["max_deliveries", count(settings.max_deliveries), "After so many, a job is given up, unless it holds its key in an ordered queue"],
     ["dead_letter_topic", settings.dead_letter_topic ? topicLink(settings.dead_letter_topic) : "default", "Where jobs go that are given up. The default is QUEUE.__dead__.TOPIC"],
     ["ordered", settings.ordered ? "yes" : "no", "Whether a job waits for earlier ones with its key"],
     ["start", start, "Where the queue begins in a topic that is new to it"],
