@@ -1,4 +1,4 @@
-"""The tests of rules 128 to 131 notice the deliberate bugs that are too rare for the worlds of keys."""
+"""The tests of rules 126 to 131 notice the deliberate bugs that are too rare for the worlds of keys."""
 
 from functools import partial
 
@@ -10,8 +10,12 @@ from penstock.node.partitions.keys.lookup import KeyLookup
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.requests.keys.confirmation import LeaderConfirmer
 from penstock.node.requests.keys.decisions import DecisionReader
+from penstock.node.services.records.key_repeats import KeyRequest
+from penstock.storage.keys.entries import KeyEntries
 from tests.mutation import SourceMutant
+from tests.node.requests.keys import test_request_ids as ids
 from tests.node.requests.keys import test_rules as rules
+from tests.node.requests.keys import test_unreadable_batches as unreadable
 
 REPLACED = rules.test_rule_128_a_replaced_leader_tells_no_value_and_no_conflict
 ALL_ARE_ASKED = rules.test_rule_128_all_are_asked_who_may_lead_next
@@ -100,6 +104,21 @@ MUTANTS = {
     "repeats are checked only at first": mutant(
         rules.test_rule_131_a_retry_whose_original_is_committed_during_its_lookup_is_no_conflict,
         *(conditional_append, "try_append", "if append.is_repeat():", "if False:"),
+    ),
+    "other values count as a repeat": mutant(
+        ids.test_rule_131_another_change_with_a_used_id_is_refused,
+        *(KeyRequest, "repeats", "if expects_later and not is_same:", "if False:"),
+        stored="now",
+    ),
+    "ids of an older version are forgotten": mutant(
+        ids.test_rule_131_an_honest_repeat_gets_its_first_result,
+        *(KeyRequest, "original", "found = self._stored(self._of_publish)", "found = None"),
+        stored="before",
+    ),
+    "an unreadable batch has no keys": mutant(
+        unreadable.test_rule_126_an_unreadable_batch_hides_no_newer_value,
+        *(KeyEntries, "add", "self._add_for_any_key(batch.last_offset)", "pass"),
+        kind="cut short",
     ),
 }
 

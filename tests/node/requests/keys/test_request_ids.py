@@ -56,7 +56,7 @@ async def with_a_debit(stored):
 async def test_rule_131_an_honest_repeat_gets_its_first_result(stored):
     node = await with_a_debit(stored)
     node.put(b"k", b"later")
-    for expected_offset, value in ((0, b"-5"), (1, b"-5"), (2, b"-5"), (None, b"-5"), (0, b"-5, at another time")):
+    for expected_offset, value in ((2, b"-5"), (1, b"-5"), (0, b"-5"), (None, b"-5"), (0, b"-5, at another time")):
         assert await appended(node, b"k", expected_offset, value) == (1, True)
     node.trim(2)
     assert await appended(node, b"k", 2, b"-5") == await appended(node, b"k", 0, b"-5, again") == (1, True)

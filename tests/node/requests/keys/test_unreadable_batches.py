@@ -63,8 +63,8 @@ def with_unreadable(kind, node=None):
 @in_virtual_time
 async def test_rule_126_an_unreadable_batch_hides_no_newer_value(kind):
     node = with_unreadable(kind)
-    for call in (node.get(b"k"), node.history(b"k"), node.append_if(b"k", 0), node.get(b"any")):
-        error = await refusal(call)
+    for call, *arguments in ((node.get, b"k"), (node.history, b"k"), (node.append_if, b"k", 0), (node.get, b"any")):
+        error = await refusal(call(*arguments))
         assert (error.reason, error.metadata) == (Reason.RECORDS_LOST, {"start_offset": "1", "end_offset": "3"})
 
 
