@@ -318,6 +318,26 @@ OF_TOPICS = (
         remedy="List several nodes in `bootstrap.servers`.",
     ),
     Difference(
+        name="no-empty-list-of-brokers",
+        kind=Kind.BEHAVIOR,
+        files=("node/listeners/kafka/metadata.py", "node/listeners/kafka/admin/cluster.py"),
+        here="If no node serves at the client's listener, as in the last moments of a cluster that stops, Metadata and "
+        "DescribeCluster close the connection.",
+        kafka="It lists no broker.",
+        reason="The client keeps the brokers that it knows, and finds them when they are back.",
+        clients="After an empty list, librdkafka may never connect again.",
+    ),
+    Difference(
+        name="repeated-lookup-is-disconnected",
+        kind=Kind.BEHAVIOR,
+        files=("node/listeners/kafka/records/refused_lookups.py",),
+        here="If ListOffsets without a leader epoch has got `NOT_LEADER_OR_FOLLOWER` for a partition three times in a "
+        "minute, the next such request closes the connection.",
+        kafka="It gives the error each time.",
+        reason="The client then renews its metadata, and asks the leader.",
+        clients="aiokafka does not renew its metadata after that error, and would read nothing for five minutes.",
+    ),
+    Difference(
         name="limits-close-connections",
         kind=Kind.LIMIT,
         files=(

@@ -1,7 +1,7 @@
 """The Metadata API: the brokers that Kafka's clients can use, and the leader of each partition.
 
 Only nodes that have a Kafka address on the client's listener are listed. If a partition's leader has none, the
-partition appears leaderless to that client.
+partition appears leaderless to that client. No answer has an empty list of brokers.
 """
 
 import asyncio
@@ -270,8 +270,14 @@ def cluster_operations(permissions: RequestPermissions) -> int:
 
 
 def live_brokers(image: MetadataImage) -> list[NodeInfo]:
-    """Return the nodes that Kafka's clients can use."""
-    return [node for _, node in sorted(image.nodes.items()) if node.kafka_address is not None and not node.fenced]
+    """Return the nodes that Kafka's clients can use. Raises DisconnectError if there is none.
+
+    A client replaces its brokers with those of an answer. After an empty list, librdkafka may never connect again.
+    """
+    nodes = [node for _, node in sorted(image.nodes.items()) if node.kafka_address is not None and not node.fenced]
+    if not nodes:
+        raise DisconnectError("no node serves at its listener, so it must keep the brokers that it knows")
+    return nodes
 
 
 def address_of(node: NodeInfo) -> tuple[str, int]:
@@ -280,9 +286,12 @@ def address_of(node: NodeInfo) -> tuple[str, int]:
 
 
 def controller_of(image: MetadataImage, leader: int | None) -> int:
-    """Return the node that is shown to clients as the controller. Any node passes their requests on."""
+    """Return the node that is shown to clients as the controller. Any node passes their requests on.
+
+    Raises as `live_brokers` does.
+    """
     brokers = [node.node_id for node in live_brokers(image)]
-    return leader if leader in brokers and leader is not None else next(iter(brokers), NO_NODE)
+    return leader if leader in brokers and leader is not None else brokers[0]
 
 
 def leader_of(image: MetadataImage, info: PartitionInfo) -> int:

@@ -191,6 +191,21 @@ def test_a_client_of_kafka_learns_that_a_leader_lacks_its_listener(site: Site) -
             assert [(one.leader_id, one.error_code) for one in topic.partitions] == [(1, 0), (2, 0), (-1, code)]
 
 
+def test_a_client_of_kafka_that_keeps_asking_the_wrong_node_for_offsets_is_disconnected(site: Site) -> None:
+    """Only then does aiokafka renew its metadata. A client that names a leader epoch keeps its error."""
+
+    def look_up(epoch: int) -> int:
+        topic = part(
+            "ListOffsets", "ListOffsetsTopic", "t", [part("ListOffsets", "ListOffsetsPartition", 1, epoch, -1)]
+        )
+        return client.call("ListOffsets", topics=[topic]).topics[0].partitions[0].error_code
+
+    with RawClient(site.ports[1, "kafka"]) as client:
+        assert {look_up(epoch) for epoch in (*[0] * 10, -1, -1, -1, 0)} == {ErrorCode.NOT_LEADER_OR_FOLLOWER}
+        with pytest.raises(ConnectionError):
+            look_up(-1)
+
+
 def test_operators_see_the_addresses_and_who_lacks_them(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     penstock = Commands(capsys, site.cluster.bootstrap)
     head, first, _, third = penstock.text("broker", "list").lower().splitlines()[:4]

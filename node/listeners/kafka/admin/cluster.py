@@ -70,6 +70,7 @@ from penstock.node.listeners.kafka.metadata import (
     controller_of,
     leader_error,
     leader_of,
+    live_brokers,
     offline_of,
 )
 from penstock.protocol.errors import PenstockError
@@ -87,16 +88,15 @@ MOST_PARTITIONS = 2_000
 
 
 async def describe_cluster(request: DescribeClusterRequest, context: RequestContext) -> DescribeClusterResponse:
-    """Return the nodes that have an address for Kafka's clients."""
+    """Return the nodes that have an address for Kafka's clients. Raises DisconnectError if none of them serves."""
     image = context.advertised
     if request.endpoint_type != BROKERS:
         text = "controllers have no listener for Kafka's clients: ask for the brokers"
         return DescribeClusterResponse(0, ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, text, request.endpoint_type)
-    brokers = [
-        DescribeClusterBroker(node.node_id, *address_of(node), node.rack or None, node.fenced)
-        for _, node in sorted(image.nodes.items())
-        if node.kafka_address is not None and (request.include_fenced_brokers or not node.fenced)
-    ]
+    nodes = live_brokers(image)
+    if request.include_fenced_brokers:
+        nodes = [node for _, node in sorted(image.nodes.items()) if node.kafka_address is not None]
+    brokers = [DescribeClusterBroker(node.node_id, *address_of(node), node.rack or None, node.fenced) for node in nodes]
     operations = cluster_operations(context.permissions) if request.include_cluster_authorized_operations else NOT_ASKED
     controller = controller_of(image, context.services.controller_id())
     return DescribeClusterResponse(0, ErrorCode.NONE, None, BROKERS, image.cluster_id, controller, brokers, operations)

@@ -3,7 +3,7 @@
 import itertools
 from functools import partial
 
-from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
+from penstock.node.listeners.kafka.api import KafkaApi, RequestContext, StateKey
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of, expected
 from penstock.node.listeners.kafka.messages.list_offsets import (
     LIST_OFFSETS_REQUEST,
@@ -23,6 +23,7 @@ from penstock.node.listeners.kafka.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
+from penstock.node.listeners.kafka.records.refused_lookups import RefusedLookups
 from penstock.node.listeners.kafka.topic_lookup import topic_of
 from penstock.node.partitions import Partition, TimestampAndOffset
 from penstock.node.process.clock import loop_s
@@ -37,10 +38,11 @@ TIERED = (EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD)
 LOOKUP_TIMEOUT_S = 5.0
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 NOTHING = -1
+_REFUSED_LOOKUPS = StateKey[RefusedLookups]()
 
 
 async def list_offsets(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
-    """Find an offset in each partition. One that fails does not affect the others."""
+    """Find an offset in each partition. One that fails does not affect the others. Raises DisconnectError."""
     isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
     deadline = loop_s() + (ANSWER_SHARE * max(0, request.timeout_ms) / 1000 or DEFAULT_TIMEOUT_S)
     answers: dict[int, ListOffsetsPartitionResponse | PenstockError] = {}
@@ -57,13 +59,17 @@ async def list_offsets(request: ListOffsetsRequest, context: RequestContext) -> 
     if slow:
         found = await context.services.offset_lookup.tier_searches.run([*slow.values()], deadline - loop_s())
         answers.update(zip(slow, found, strict=True))
-    topics, numbers = [], itertools.count()
+    topics, numbers, refused = [], itertools.count(), []
     for topic in request.topics:
         results = []
         for one, number in zip(topic.partitions, numbers, strict=False):
             await context.connection.limits.heavy.pace(number)
             results.append(_result(one.partition_index, answers.pop(number)))
+            if results[-1].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER and one.current_leader_epoch < 0:
+                refused.append((topic.name, one.partition_index))
         topics.append(ListOffsetsTopicResponse(topic.name, results))
+    if refused:
+        context.connection.state.get_or_create(_REFUSED_LOOKUPS, RefusedLookups).note(refused, loop_s())
     return ListOffsetsResponse(0, topics)
 
 

@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import inspect
+import random
 import re
 from collections.abc import Iterator
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from typing import Any, NoReturn
 
 import pytest
 
+from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.coordinators.transaction.owners import NO_OWNERS
 from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
 from penstock.node.listeners.kafka.authorization import open_permissions
@@ -268,7 +270,7 @@ def test_a_handlers_own_refusals_are_in_the_table() -> None:
 )
 def test_a_name_that_no_topic_can_have_is_told_from_a_missing_topic(name: str, code: ErrorCode) -> None:
     request = MetadataRequest([MetadataRequestTopic(name=name)])
-    (topic,) = response(IMAGE, request, 1, open_permissions("Metadata")).topics
+    (topic,) = response(large_image(3, 0, 1, random.Random(0)), request, 1, open_permissions("Metadata")).topics
     assert topic.error_code == code
 
 

@@ -10,7 +10,10 @@ import pytest
 
 from benchmarks.metadata.metadata_steps import kafka_context, large_image
 from penstock.node.listeners.kafka import metadata
-from penstock.node.listeners.kafka.api import RequestContext
+from penstock.node.listeners.kafka.admin.cluster import describe_cluster
+from penstock.node.listeners.kafka.api import DisconnectError, RequestContext
+from penstock.node.listeners.kafka.listener_view import ListenerView
+from penstock.node.listeners.kafka.messages.describe_cluster import DescribeClusterRequest
 from penstock.node.listeners.kafka.messages.metadata import METADATA_RESPONSE, MetadataRequest, MetadataRequestTopic
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
@@ -61,7 +64,50 @@ async def test_successive_answers_are_the_plain_ones(version: int) -> None:
         for one in (version, rng.randrange(14)):
             context = first._replace(version=one, permissions=user(rng.choice("123")))
             request = MetadataRequest(None if one else [], *(rng.random() < 0.5 for _ in range(3)))
-            assert await metadata.answer(request, context) == plain(request, context)
+            if any(node.kafka_address and not node.fenced for node in image.nodes.values()):
+                assert await metadata.answer(request, context) == plain(request, context)
+            else:
+                with pytest.raises(DisconnectError):
+                    await metadata.answer(request, context)
+
+
+def with_live(image: MetadataImage, *node_ids: int) -> MetadataImage:
+    nodes = {node_id: replace(node, fenced=node_id not in node_ids) for node_id, node in image.nodes.items()}
+    return replace(image, version=image.version + 1, nodes=nodes)
+
+
+@pytest.mark.parametrize(
+    ("handle", "asked"),
+    [
+        (metadata.answer, ALL),
+        (metadata.answer, MetadataRequest([])),
+        (metadata.answer, MetadataRequest([MetadataRequestTopic(name="t")])),
+        (describe_cluster, DescribeClusterRequest()),
+    ],
+)
+@pytest.mark.parametrize(("listener", "left"), [("", ()), ("outside", (2, 3))])
+async def test_no_answer_has_an_empty_list_of_brokers(handle, asked, listener: str, left: tuple[int, ...]) -> None:
+    """After one, librdkafka may never connect again. Only node 1 has the listener `outside`."""
+    image = large_image(3, 2, 1, random.Random(0))
+    first = image.nodes[1]
+    outside = first.listener("outside")._replace(name="outside", kafka=first.kafka_address)
+    image = with_live(replace(image, nodes={**image.nodes, 1: replace(first, listeners=(outside,))}), 1)
+    context = kafka_context(view := MetadataCache(image), 12)
+    context.connection.listener = ListenerView(listener)
+    assert await handle(asked, context)
+    await show(view, with_live(image, *left))
+    with pytest.raises(DisconnectError):
+        await handle(asked, context)
+
+
+@pytest.mark.usefixtures("encoded")
+async def test_the_last_node_may_be_fenced_while_the_topics_are_encoded() -> None:
+    image = large_image(3, 30, 10, random.Random(0))
+    asking = asyncio.create_task(metadata.answer(ALL, kafka_context(view := MetadataCache(image), 12)))
+    await asyncio.sleep(0)
+    view.publish(with_live(image))
+    with pytest.raises(DisconnectError):
+        await asking
 
 
 @pytest.mark.parametrize("topics", [0, 126, 127, 300])
