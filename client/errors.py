@@ -191,7 +191,7 @@ class InstanceFencedError(PenstockError):
 
 
 class OffsetOutOfRangeError(PenstockError):
-    """The offset is below the log start or above the log end. `reason` says which."""
+    """The offset is below the log start, above the log end, or before removed tombstones. `reason` says which."""
 
 
 class LogDivergedError(PenstockError):
@@ -264,6 +264,7 @@ _CLASSES: dict[Reason, type[PenstockError]] = {
     Reason.TRANSACTION_ENDING: UnavailableError,
     Reason.OFFSET_BELOW_START: OffsetOutOfRangeError,
     Reason.OFFSET_ABOVE_END: OffsetOutOfRangeError,
+    Reason.TOMBSTONES_REMOVED: OffsetOutOfRangeError,
     Reason.DIVERGED: LogDivergedError,
     Reason.RECORDS_LOST: LogDamagedError,
 }

@@ -37,6 +37,7 @@ from penstock.node.parts.subsystem import (
     Subsystem,
 )
 from penstock.node.parts.subsystems import Subsystems
+from penstock.node.parts.tombstone_holds import TombstoneHoldSubsystem
 from penstock.node.parts.transactions import TransactionCalls, TransactionSubsystem
 from penstock.node.process.clock import corrected_by, loop_s, monotonic_ms
 from penstock.node.process.scheduling import PeriodicTaskRunner
@@ -165,7 +166,9 @@ class Broker:
         membership = add(MembershipSubsystem(node, storage, cluster, until_usable))
         access = add(AccessControlSubsystem(node, cluster, membership))
         calls = TransactionCalls(node.config.node_id, cluster, lambda: self._parts.transactions)
-        partitions = add(PartitionSubsystem(node, storage, cluster, membership, calls.registrar, expire))
+        partitions = add(
+            PartitionSubsystem(node, storage, cluster, membership, calls.registrar, expire, lambda ids: holds.find(ids))  # noqa: PLW0108  made later
+        )
         records = add(RecordSubsystem(node, cluster, membership, access, partitions, calls.owners))
         groups = add(ConsumerGroupSubsystem(node, cluster, membership, access, partitions, records))
         prefix_quotas = add(
@@ -177,6 +180,9 @@ class Broker:
         queues = add(QueueSubsystem(node, cluster, membership, access, records, groups.leaders))
         finished = add(FinishedRecordSubsystem(node, cluster, records, queues))
         keys = add(KeySubsystem(node, cluster, membership, access, partitions, records, transactions))
+        holds: TombstoneHoldSubsystem = add(
+            TombstoneHoldSubsystem(lambda: cluster.view.image, groups.coordinators, cluster.forwarder, queues.router)
+        )
         health = HealthSubsystem(
             node,
             tuple(made),
@@ -199,6 +205,7 @@ class Broker:
             groups,
             transactions,
             queues,
+            holds,
             keys,
             prefix_quotas,
             membership,

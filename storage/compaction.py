@@ -12,6 +12,7 @@ reach, and the next compaction continues there. A few batches are in memory as w
 A tombstone that is the latest record of its key is removed when a compaction first saw it as the latest at least
 `delete_retention_ms` ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere
 meanwhile and not have passed it. `CompactionStep.tombstones_below` handles that case; see docs/internals/adr/0015.
+If groups have yet to read it (`unread_offset`), it is *held* until GROUP_WAIT_MS have passed (rule 133).
 Programs for Kafka read until they get the log's last offset. So a marker there stays until more is appended, and so
 does a tombstone that a Kafka client wrote (docs/internals/adr/0024).
 
@@ -41,6 +42,7 @@ import google_crc32c
 
 from penstock.protocol.batch import NOT_STAMPED
 from penstock.protocol.kafka_batch import is_kafka
+from penstock.protocol.tombstones import GROUP_WAIT_MS
 from penstock.storage import layout
 from penstock.storage.batch_records import BatchRecords, KafkaRecordContent, RetainedRecord, contents_of, sealed
 from penstock.storage.errors import StaleCompactionError
@@ -141,6 +143,8 @@ RETENTION_PERIODS = 8
 """The retention time is divided into this many periods. Only batches of one period are merged, because
 retention goes by a batch's latest record.
 """
+HELD_PERIOD_MS = 86_400_000
+"""Tombstones that wait for groups are merged only with those of the same period."""
 JOINED_BYTES = 512 * 1024
 """Neighbouring steps are joined until they have this size."""
 
@@ -157,6 +161,8 @@ class CompactionPolicy:
     """The retention time, or 0 if no record is deleted because of its age."""
     last_offset: int = -1
     """The last offset that readers can reach. A marker there stays, and so does a tombstone in a Kafka batch."""
+    unread_offset: int | None = None
+    """A group or queue has yet to read the records from this offset on. None: the topic waits for none of them."""
 
 
 class StoredBatchRow(NamedTuple):
@@ -248,7 +254,7 @@ class _FilterResult(NamedTuple):
 
     kept: list[RetainedRecord] | None  # None if all are kept
     dropped_below: int  # offset after the last tombstone that is removed because of its age; 0: none
-    tombstones: int  # number of tombstones that are kept
+    tombstones: list[int]  # the offsets of the tombstones that are kept
 
 
 class BatchRewriter:
@@ -268,6 +274,8 @@ class BatchRewriter:
         """Wall time at which the first of the remaining tombstones and markers may be removed. None if none of them is
         waiting for its time.
         """
+        self.held_offset: int | None = None
+        """The offset of the first tombstone or marker that would have gone if all groups had read it."""
 
     def take(self, row: StoredBatchRow) -> Iterator[CompactionStep]:
         """Take the next batch."""
@@ -291,7 +299,7 @@ class BatchRewriter:
         kept, dropped_below, tombstones = self._judge(row, contents)
         since = NO_TIME
         if tombstones:
-            since = self._wait(row)
+            since = self._wait(row, tombstones[0])
         is_final = kept is None and since in {NO_TIME, row.tombstones_since_ms} and not batch.header.transactional
         if is_final and not self._absorbs(row):
             yield from self.finish()
@@ -313,21 +321,36 @@ class BatchRewriter:
         if has_unchanged_batch:
             return
         self._transactional[producer_id] = False
-        since = self._wait(row)
+        since = self._wait(row, end - 1)
         if since != row.tombstones_since_ms:
             yield self._replacement([row], row.batch, since, 0)
 
-    def _wait(self, row: StoredBatchRow) -> int:
-        """Return since when the batch's tombstones, or the marker, wait to be removed, and note when they may go."""
+    def _wait(self, row: StoredBatchRow, offset: int) -> int:
+        """Return since when the batch's tombstones, or the marker, wait to be removed, and note when they may go.
+
+        `offset` is that of the first one.
+        """
         since = self._policy.now_ms if row.tombstones_since_ms == NO_TIME else row.tombstones_since_ms
         due_ms = since + self._policy.delete_retention_ms
+        if self._is_aged(row) and self._is_held(row, offset):
+            due_ms = since + GROUP_WAIT_MS
+            self.held_offset = offset if self.held_offset is None else self.held_offset
         self.due_ms = due_ms if self.due_ms is None else min(self.due_ms, due_ms)
         return since
 
     def _may_go(self, row: StoredBatchRow, offset: int) -> bool:
         """Return whether no replica needs the tombstone or marker at this offset, and no reader looks for it."""
         is_spared = offset == self._policy.last_offset and (row.batch.header.control or is_kafka(row.batch.payload))
-        return offset < self._policy.passed_offset and not is_spared
+        return offset < self._policy.passed_offset and not is_spared and not self._is_held(row, offset)
+
+    def _is_held(self, row: StoredBatchRow, offset: int) -> bool:
+        """Return whether the tombstone or marker at this offset, whose own time is over, waits for a group.
+
+        Markers wait too, because a consumer cannot tell afterwards which of the two it has missed.
+        """
+        policy = self._policy
+        is_unread = policy.unread_offset is not None and offset >= policy.unread_offset
+        return is_unread and policy.now_ms - row.tombstones_since_ms < GROUP_WAIT_MS
 
     def _is_aged(self, row: StoredBatchRow) -> bool:
         policy, since = self._policy, row.tombstones_since_ms
@@ -356,16 +379,16 @@ class BatchRewriter:
             return self._judge_each(row, contents.survivors(), iter(self._key_map.latest(keys)))
         latest, offsets = self._key_map.latest(contents.keys), range(batch.base_offset, batch.last_offset + 1)
         if batch.base_offset >= self._log_start and all(map(le, latest, offsets, strict=False)):  # it has no tombstones
-            return _FilterResult(None, 0, 0)
+            return _FilterResult(None, 0, [])
         if latest and all(map(gt, latest, offsets, strict=False)):
-            return _FilterResult([], 0, 0)
+            return _FilterResult([], 0, [])
         return self._judge_each(row, contents.survivors(), iter(latest))
 
     def _judge_each(self, row: StoredBatchRow, records: list[RetainedRecord], latest: Iterator[int]) -> _FilterResult:
         """Decide which records stay. `latest` has the latest offset for each record that has a key."""
         aged = self._is_aged(row)
         kept: list[RetainedRecord] = []
-        dropped_below = tombstones = 0
+        dropped_below, tombstones = 0, list[int]()
         for record in records:
             offset = record.offset
             if (record.key is not None and next(latest) > offset) or offset < self._log_start:
@@ -374,7 +397,7 @@ class BatchRewriter:
                 if aged and self._may_go(row, offset):
                     dropped_below = max(dropped_below, offset + 1)
                     continue
-                tombstones += 1
+                tombstones.append(offset)
             kept.append(record)
         return _FilterResult(None if len(kept) == len(records) else kept, dropped_below, tombstones)
 
@@ -394,9 +417,20 @@ class BatchRewriter:
         return (
             first.leader_epoch == last.leader_epoch
             and self._is_of_same_period(last)
+            and self._waits_as_long(row)
             and len(merge.rows) < MERGED_BATCHES
             and last.last_offset - first.base_offset < MAX_SPAN
         )
+
+    def _waits_as_long(self, row: StoredBatchRow) -> bool:
+        """Whether a batch's tombstones began to wait on the same day as those being merged, if they can be held.
+
+        A merged batch has the latest of these times. So tombstones that new ones keep joining would never go.
+        """
+        times = self._merge.tombstones_since_ms, row.tombstones_since_ms
+        if self._policy.unread_offset is None or NO_TIME in times:
+            return True
+        return times[0] // HELD_PERIOD_MS == times[1] // HELD_PERIOD_MS
 
     def _is_of_same_period(self, batch: LogBatch) -> bool:
         """Whether a batch is in the same period as those being merged, by its append time and by its records' time."""
@@ -551,6 +585,8 @@ class CompactionParameters(NamedTuple):
     """See CompactionPolicy."""
     end_offset: int | None = None
     """No record at or after this offset makes the compaction remove another one (rule 110). Readers end here too."""
+    unread_offset: int | None = None
+    """See CompactionPolicy."""
 
 
 class CompactionSummary(NamedTuple):
@@ -563,6 +599,8 @@ class CompactionSummary(NamedTuple):
     """Wall time at which the next tombstone may be removed."""
     is_partial: bool = False
     """The memory for keys was used up, so more could be compacted at once."""
+    held_offset: int | None = None
+    """The offset of the first tombstone that only waits for groups."""
 
 
 class CompactionRun:
@@ -587,7 +625,12 @@ class CompactionRun:
         end = self._fill_key_map(key_map)
         last_offset = -1 if task.end_offset is None else task.end_offset - 1
         policy = CompactionPolicy(
-            task.now_ms, task.delete_retention_ms, task.passed_offset, task.retention_ms, last_offset
+            task.now_ms,
+            task.delete_retention_ms,
+            task.passed_offset,
+            task.retention_ms,
+            last_offset,
+            task.unread_offset,
         )
         rewriter = BatchRewriter(self.content[0], state.log_start_offset, key_map, policy)
         records = 0
@@ -595,7 +638,7 @@ class CompactionRun:
             records += row.batch.header.record_count
             yield from rewriter.take(row)
         yield from rewriter.finish()
-        yield CompactionSummary(end, records, len(key_map), rewriter.due_ms, key_map.is_full)
+        yield CompactionSummary(end, records, len(key_map), rewriter.due_ms, key_map.is_full, rewriter.held_offset)
 
     def _fill_key_map(self, key_map: OffsetMapBuilder) -> int:
         """Collect the keys of records that are not compacted yet. Return where that ends.

@@ -137,6 +137,7 @@ def task_of(request: pb.CompactionRequest) -> CompactionParameters:
         secrets.token_bytes(SALT_BYTES),
         request.retention_ms,
         request.end_offset if request.HasField("end_offset") else None,
+        request.unread_offset if request.HasField("unread_offset") else None,
     )
 
 
@@ -152,6 +153,7 @@ def frame_of(item: CompactionStep | CompactionSummary, content: tuple[int, int])
             keys=item.keys,
             due_ms=item.due_ms,
             partial=item.is_partial,
+            held_offset=item.held_offset,
         )
         return pb.CompactionFrame(end=end)
     step = pb.CompactionStep(

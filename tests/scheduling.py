@@ -34,6 +34,7 @@ COMPUTING = (
     "simulation/test_damage.py",
     "simulation/test_disasters.py",
     "simulation/test_finished_records.py",
+    "simulation/test_waiting_tombstones.py",
     "simulation/test_frail_and_addresses.py",
     "simulation/test_guarantee.py",
     "simulation/test_keys.py",

@@ -22,7 +22,13 @@ from tests.chaos.broken_dropping import put
 from tests.deploy import test_chart_hooks
 from tests.mutation import Edit, Mutant, SourceMutant, applied, caught, failures, raised, undecorated, violations
 from tests.node.listeners.kafka.groups import test_remaking
-from tests.simulation import test_backup_hazards, test_early_topics, test_finished_records, test_restored_records
+from tests.simulation import (
+    test_backup_hazards,
+    test_early_topics,
+    test_finished_records,
+    test_restored_records,
+    test_waiting_tombstones,
+)
 from tests.simulation.runner.tables import TABLES
 from tests.violation import Violation
 
@@ -49,6 +55,7 @@ CHANGES[test_backup_hazards.__name__] = list(test_backup_hazards.MUTANTS.values(
 CHANGES[test_chart_hooks.__name__] = test_chart_hooks.MUTANTS
 CHANGES[test_early_topics.__name__] = list(test_early_topics.MUTANTS.values())
 CHANGES[test_restored_records.__name__] = list(test_restored_records.MUTANTS.values())
+CHANGES[test_waiting_tombstones.__name__] = [Edit(*edit) for _, edit in test_waiting_tombstones.MUTANTS.values()]
 CHANGES[test_finished_records.__name__] = [Edit(*edit) for _, edit in test_finished_records.MUTANTS.values()]
 CHANGES[test_remaking.__name__] = [row[:3] for row in test_remaking.MUTANTS.values()]
 

@@ -23,7 +23,8 @@ class TopicConfig:
     unclean_leader_election: bool
     """Allows a leader that may lack acknowledged records, when no other is left."""
     delete_retention_ms: int
-    """How long a compacted topic keeps a tombstone, at least: 0 to 10,000 years."""
+    """How long a compacted topic keeps a tombstone, at least: 0 to 10,000 years. Unless this is set, a tombstone also
+    waits for groups and queues, for 30 days at most."""
     min_compaction_lag_ms: int
     """Younger records are not compacted: 0 to 10,000 years."""
     max_compaction_lag_ms: int | None

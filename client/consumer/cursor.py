@@ -18,6 +18,7 @@ from penstock.client.consumer.hidden import HiddenOffsets
 from penstock.client.errors import LogDamagedError
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.tombstones import ReadingStart
 from penstock.v1 import consumer_service_pb2
 
 NO_EPOCH = -1
@@ -50,6 +51,8 @@ class PartitionCursor:
         """Records after the position that a run of process() has finished. Only process() leaves them out."""
         self.note = ""
         """The metadata of the commit that lists them, if there is one."""
+        self.reading_start: ReadingStart | None = None
+        """In a group: since when it has only moved forward here. None: from the leader's next answer on."""
         self.hidden = HiddenOffsets()
         self.above_end = 0
         """How many times in a row the leader said that its log ends before `fetch_offset`."""
@@ -93,7 +96,7 @@ class PartitionCursor:
         if position == self.position and self.given_epoch is not None:
             cursor.expect_after(self._given_epoch)
         cursor.leader_epoch, cursor.paused, cursor.stopped = self.leader_epoch, self.paused, self.stopped
-        cursor.finished, cursor.note = self.finished, self.note
+        cursor.finished, cursor.note, cursor.reading_start = self.finished, self.note, self.reading_start
         return cursor
 
     def _new(self, position: int) -> "PartitionCursor":

@@ -15,6 +15,7 @@ from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.consumer.unread import partition_names
 from penstock.client.network.list_offsets import list_offsets
 from penstock.client.records import Timestamp, TopicPartition
+from penstock.protocol.tombstones import may_outlast_tombstones
 from penstock.v1.consumer_service_pb2 import FoundOffset
 
 MAX_MOVES = 10
@@ -120,9 +121,7 @@ class EndOffsetTracker:
         topic = session.metadata.catalog.topics.get(partition.topic)
         if topic is None or now.leader_epoch != before.leader_epoch:
             return True
-        # A tombstone's retention counts from the start of the compaction that removes its value. Half of it is a margin
-        # for the time that this compaction takes.
-        return 2 * (session.clock.monotonic_ms() - began_ms) >= topic.delete_retention_ms
+        return may_outlast_tombstones(session.clock.monotonic_ms() - began_ms, topic.delete_retention_ms)
 
     def _compacted(self, partitions: Iterable[TopicPartition]) -> list[TopicPartition]:
         topics = self._runtime.session.metadata.catalog.topics

@@ -20,6 +20,7 @@ from penstock.client.consumer.consume_stream import LeaderConsumeStream
 from penstock.client.consumer.cursor import NO_EPOCH, PartitionCursor
 from penstock.client.consumer.decoding_cursor import DeserializingCursor
 from penstock.client.consumer.fetched import FetchedBatch, credit_of
+from penstock.client.consumer.missed_deletions import check_deletions
 from penstock.client.consumer.nearest import FIRST_PAUSE_MS, NearestReplicaChooser
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.errors import (
@@ -77,6 +78,8 @@ class ConsumerFetcher:
         """Called with the new position when the log no longer has records that were given out."""
         self.record_class: type[Record] = Record
         """The class of the records. A group has its own."""
+        self.group: str | None = None
+        """The consumer's group. Only in one does it check for tombstones that were removed unread."""
         self._config = config
         self._session = session
         self._deletions_are_normal = deletions_are_normal
@@ -168,7 +171,7 @@ class ConsumerFetcher:
 
     def seek(self, cursor: PartitionCursor, offset: int) -> None:
         """Read from an offset of the topic that has this name now. An error at the old position is dropped."""
-        cursor.topic_id = self._known(cursor.partition).topic_id
+        cursor.topic_id, cursor.reading_start = self._known(cursor.partition).topic_id, None
         self.go_back(cursor, offset)
 
     def go_back(self, cursor: PartitionCursor, offset: int) -> None:
@@ -243,6 +246,10 @@ class ConsumerFetcher:
             self._drop_unread(consumed, source)
             self._assign(cursor)
             return
+        if (missed := self._missed_deletions(cursor, consumed.tombstones_below)) is not None:
+            self._drop_unread(consumed, source)
+            self._stop(cursor, missed)
+            return
         try:
             cursor.accept(consumed, source, check_crc=self._config.check_crc, record_class=self.record_class)
         except LogDamagedError as error:
@@ -254,6 +261,13 @@ class ConsumerFetcher:
             return
         self._backoffs.pop(cursor, None)
         self.refill(cursor)
+
+    def _missed_deletions(self, cursor: PartitionCursor, tombstones_below: int) -> PenstockError | None:
+        """Return the error for a group that tombstones have not waited for (rule 133), or None."""
+        if self.group is None or (cursor.reading_start is not None and tombstones_below <= cursor.fetch_offset):
+            return None
+        topic = self._session.metadata.catalog.topic_of(cursor.topic_id)
+        return check_deletions(self.group, cursor, topic, tombstones_below, self._session.clock.wall_ms())
 
     def _drop_unread(self, consumed: pb.ConsumedPartition, source: object) -> None:
         """Return the credit of batches that no cursor takes. Otherwise the stream would run out of credit."""

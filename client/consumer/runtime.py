@@ -157,7 +157,7 @@ class ConsumerRuntime:
         )
         self.group: ConsumerGroupReader | None = None
         if group is not None:
-            self.fetcher.record_class = record_class_of(group.group)
+            self.fetcher.record_class, self.fetcher.group = record_class_of(group.group), group.group
             self.group = ConsumerGroupReader(group, config, dependencies, self.session, self.fetcher)
         self.queue = None if queue is None else QueueReader(queue, config, self.session, self.decoding)
         self.catch_up = ConsumerCatchUp(self._is_behind)

@@ -31,6 +31,7 @@ from penstock.client.producer import Producer
 from penstock.client.producer.transaction import Transaction
 from penstock.client.records import Record, TopicPartition
 from penstock.client.tasks import let_loop_run
+from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
@@ -269,6 +270,8 @@ async def _create(
         config["retention_bytes"] = min(-(-source.config.retention_bytes * len(source.partitions) // count), MAX_OFFSET)
     if min_insync_of_copy(source.config.min_insync_replicas, factor, factor) is None:
         del config["min_insync_replicas"]
+    if source.config.delete_retention_ms == DEFAULT_DELETE_RETENTION_MS:
+        del config["delete_retention_ms"]  # if it were named, the copy's tombstones would not wait for groups
     if pause := await pause_for(
         admin, source.name, source.config, SystemClock().wall_ms(), former=source.retention_pause
     ):

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.advertised import AdvertisedBroker, NodeAddressOf, as_advertised, only_one_address
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
+from penstock.protocol.tombstones import waits_for_groups
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
 
 NO_LEADER = -1
@@ -44,6 +45,8 @@ class CachedTopicMetadata(NamedTuple):
     lacking_replicas: frozenset[int] = frozenset()
     """The partitions that refuse writes, because they have too few in-sync replicas."""
     key_index: bool = False
+    tombstones_wait: bool = False
+    """Tombstones also wait for groups, since nobody has named `delete_retention_ms`."""
 
 
 class MetadataCatalog:
@@ -250,6 +253,7 @@ class MetadataCatalog:
             topic.config.delete_retention_time.ToMilliseconds(),
             frozenset(p.partition for p in topic.partitions if len(p.isr) < topic.config.min_insync_replicas),
             topic.config.key_index,
+            waits_for_groups(topic.config.delete_retention_time.ToMilliseconds(), topic.config.explicit),
         )
 
 

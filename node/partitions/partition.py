@@ -282,8 +282,14 @@ class Partition:
 
     def compacted_below(self) -> tuple[int, int]:
         """Return `compacted_below` and `tombstones_below` of v1.FoundOffset. Raises as `latest` does."""
-        stable, log = self.latest(None, common_pb2.ISOLATION_READ_COMMITTED).offset, self.shell.log
-        return self.compaction.compacted_below(stable), 0 if log is None else log.state.tombstones_below
+        stable = self.latest(None, common_pb2.ISOLATION_READ_COMMITTED).offset
+        return self.compaction.compacted_below(stable), self.tombstones_below
+
+    @property
+    def tombstones_below(self) -> int:
+        """This replica's compaction may have removed the tombstones below this offset."""
+        log = self.shell.log
+        return 0 if log is None else log.state.tombstones_below
 
     def undecided_transactions(self) -> dict[int, int]:
         """See `PartitionTransactionTracker.undecided`."""

@@ -75,7 +75,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         self.tier_times = TierTimeCache(lambda: self._view.image)
         coordinator_dependencies = GroupCoordinatorDependencies(
             image=lambda: self._view.image,
-            ends=LogEndOffsetCache(self._high_watermark, self.leaders.find),
+            ends=LogEndOffsetCache(self._high_watermark, self.leaders.find, self._tombstones_below),
             wall=node.wall,
             new_membership=self._new_membership,
             commit_timeout_ms=limits.produce_timeout_max_ms,
@@ -168,6 +168,10 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
     def _high_watermark(self, partition: GroupPartition) -> int:
         replica = self._partitions.replicas.find(PartitionKey(partition.topic_id, partition.partition))
         return 0 if replica is None else replica.high_watermark
+
+    def _tombstones_below(self, partition: GroupPartition) -> int:
+        replica = self._partitions.replicas.find(PartitionKey(partition.topic_id, partition.partition))
+        return 0 if replica is None else replica.tombstones_below
 
     def _mirror_describer(self) -> Describe | None:
         """Return a function that describes a mirrored topic, or None if another node reports on mirrors.

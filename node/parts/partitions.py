@@ -15,6 +15,7 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.allowances import DeadLetterReserve
 from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock, local_retention, topic_retention
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
+from penstock.node.partitions.cleanup.tombstone_holds import FindHolds
 from penstock.node.partitions.keys.indexer import KeyIndexer, KeyIndexerDependencies
 from penstock.node.partitions.participant import OPEN_TRANSACTIONS
 from penstock.node.partitions.repair.repairer import Repairer
@@ -50,7 +51,7 @@ RECLAIM_INTERVAL_MS = 5_000
 class PartitionSubsystem(Subsystem):
     """The replicas of one node and their upkeep. Raises BrokerStartError if the tiers' location is invalid."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917  what it needs from its node
         self,
         node: NodeContext,
         storage: StorageSubsystem,
@@ -58,6 +59,7 @@ class PartitionSubsystem(Subsystem):
         membership: MembershipSubsystem,
         registrar: TransactionRegistrar,
         expire: Callable[[Callable[[Partition, int], None], Partition, int], None],
+        find_holds: FindHolds,
     ) -> None:
         """`expire` makes retention's move of a log start, as far as queues allow it."""
         self._node, self._storage, self._view, self._session = node, storage, cluster.view, membership.session
@@ -71,7 +73,7 @@ class PartitionSubsystem(Subsystem):
         self._cleaner = cleaner(retention._replace(move=partial(expire, retention.move)))
         self._local_cleaner = cleaner(local_retention())
         on_damage = partial(self._on_damage, asyncio.get_running_loop())
-        self.compactor = self._new_compactor(on_damage)
+        self.compactor = self._new_compactor(on_damage, find_holds)
         self.repairer = Repairer(self.replicas, store, self._image, cluster.read_channels.present)
         store.on_damage(on_damage)
         self.scrubber = Scrubber(
@@ -146,7 +148,7 @@ class PartitionSubsystem(Subsystem):
         identity = (store.identity.cluster_id, node.config.node_id)
         return ReplicaManager(identity, store, self._storage.writer.submit, options, dependencies)
 
-    def _new_compactor(self, on_damage: Callable[[DamagedStoreError], None]) -> LogCompactor:
+    def _new_compactor(self, on_damage: Callable[[DamagedStoreError], None], find_holds: FindHolds) -> LogCompactor:
         node, limits = self._node, self._node.config.limits
         return LogCompactor(
             self._partitions,
@@ -161,6 +163,7 @@ class PartitionSubsystem(Subsystem):
                 lambda: self._storage.store.room.is_reserve_low,
             ),
             on_damage=on_damage,
+            find_holds=find_holds,
         )
 
     def _partitions(self) -> Iterable[Partition]:

@@ -13,6 +13,7 @@ from penstock.node.parts.prefix_quotas import PrefixQuotaSubsystem
 from penstock.node.parts.queues import FinishedRecordSubsystem, QueueSubsystem
 from penstock.node.parts.records import RecordSubsystem
 from penstock.node.parts.storage import StorageSubsystem
+from penstock.node.parts.tombstone_holds import TombstoneHoldSubsystem
 from penstock.node.parts.transactions import TransactionSubsystem
 
 
@@ -32,6 +33,7 @@ class Subsystems(NamedTuple):
     groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
     queues: QueueSubsystem
+    tombstone_holds: TombstoneHoldSubsystem
     keys: KeySubsystem
     prefix_quotas: PrefixQuotaSubsystem
     membership: MembershipSubsystem

@@ -15,11 +15,13 @@ from typing import Any
 
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.limits import (
+    DEFAULT_DELETE_RETENTION_MS,
     MAX_DURATION_MS,
 )
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.mirror_setting import MIRROR_ENTRIES, MirrorSetting
 from penstock.protocol.retention_pause import RetentionPause
+from penstock.protocol.tombstones import DELETE_RETENTION
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting, default_min_insync
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
@@ -201,11 +203,26 @@ def _changed(base: TopicConfig, asked: pb.TopicConfig, replication_factor: int) 
     foreign = {one for one in asked.explicit if "=" in one[1:]}  # `name=value`, with a name that is not empty
     kept = _without(base.explicit, {one.partition("=")[0] for one in foreign})
     config = replace(base, **_values(asked), explicit=kept | foreign | (_SETTINGS.keys() & set(asked.explicit)))
+    config = _with_named_tombstone_time(config, asked)
     _check(config, replication_factor)
     _check_foreign(config)
     _check_mirror(config)
     _check_together(config, asked)
     return config
+
+
+def _with_named_tombstone_time(config: TopicConfig, asked: pb.TopicConfig) -> TopicConfig:
+    """Note a request that sets delete_retention_time to its default, since tombstones then wait for no group.
+
+    A restore or a mirror sets every setting, and so does a request with the settings of an answer, which has `mirror`
+    even if that is empty. Of those only `explicit` counts.
+    """
+    if not asked.HasField("delete_retention_time") or DELETE_RETENTION in asked.explicit:
+        return config
+    if _is_being_filled(config):
+        return replace(config, explicit=config.explicit - {DELETE_RETENTION})
+    needs_note = config.delete_retention_ms == DEFAULT_DELETE_RETENTION_MS and not asked.HasField("mirror")
+    return replace(config, explicit=config.explicit | {DELETE_RETENTION}) if needs_note else config
 
 
 def _values(message: pb.TopicConfig) -> dict[str, Any]:

@@ -35,7 +35,7 @@ def parts_of(rule: int) -> dict[str, str]:
 def test_the_overview_lists_every_rule_once_in_order() -> None:
     rows = re.findall(r"^\| \[(\d+)\]\(\S+#rule-(\d+)-\S+\) \|", PAGE, re.MULTILINE)
     assert rows == [(str(rule), str(rule)) for rule in sorted(SECTIONS)]
-    assert sorted(SECTIONS) == list(range(1, 133))
+    assert sorted(SECTIONS) == list(range(1, 134))
 
 
 @pytest.mark.parametrize("rule", sorted(SECTIONS))
@@ -64,6 +64,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests.append(ROOT / "tests/simulation/test_backup_hazards.py")
     beside_tests.append(ROOT / "tests/simulation/test_finished_records.py")
     beside_tests.append(ROOT / "tests/simulation/test_move_goals.py")
+    beside_tests.append(ROOT / "tests/simulation/test_waiting_tombstones.py")
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
     beside_tests.append(ROOT / "tests/node/partitions/keys/test_index.py")

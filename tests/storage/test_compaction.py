@@ -9,6 +9,7 @@ from penstock.protocol.kafka_batch import fields_of_kafka, is_kafka
 from penstock.protocol.kafka_records import headers_of
 from penstock.protocol.markers import marker
 from penstock.protocol.payload import check_payload, kafka_records, record_batch_of
+from penstock.protocol.tombstones import GROUP_WAIT_MS
 from penstock.storage import LogBatch, layout
 from penstock.storage.compaction import (
     ENTRY_BYTES,
@@ -66,6 +67,7 @@ def compacted(
     *,
     now_ms: int = 0,
     passed: int = FOREVER,
+    unread: int | None = None,
     log_start: int = 0,
     survey: OffsetMapBuilder | None = None,
 ) -> tuple[list[StoredBatchRow], list[CompactionStep]]:
@@ -73,7 +75,9 @@ def compacted(
     if survey is None:
         survey = OffsetMapBuilder(2**20)
         assert all(survey.add_batch(row.batch) for row in stored)
-    rewriter = BatchRewriter(DATA, log_start, survey, CompactionPolicy(now_ms, RETENTION_MS, passed))
+    rewriter = BatchRewriter(
+        DATA, log_start, survey, CompactionPolicy(now_ms, RETENTION_MS, passed, unread_offset=unread)
+    )
     steps = [step for row in stored for step in rewriter.take(row)] + list(rewriter.finish())
     left = list(stored)
     for step in steps:
@@ -367,3 +371,17 @@ def test_a_batch_can_begin_later() -> None:
     assert content(rows([begin_at(left[0].batch, 3)])) == {4: (b"a", b"1", 104)}
     empty = begin_at(begin_at(left[0].batch, 3)._replace(payload=b"", header=batch.header._replace(record_count=0)), 4)
     assert empty.header.record_count == 0
+
+
+def test_rule_133_a_tombstone_that_a_group_has_not_read_stays_for_30_days():
+    stored = rows(log([(b"a", None), (b"b", None), (b"c", b"1")]), since=0)
+    assert list(content(compacted(stored, now_ms=GROUP_WAIT_MS - 1, unread=1)[0])) == [1, 2]
+    assert list(content(compacted(stored, now_ms=GROUP_WAIT_MS, unread=1)[0])) == [2]
+    assert list(content(compacted(stored, now_ms=GROUP_WAIT_MS, unread=1, passed=1)[0])) == [1, 2]
+
+
+def test_rule_133_later_tombstones_do_not_prolong_the_wait_of_earlier_ones():
+    old, new = log([(b"a", None), (b"b", b"1")], [(b"b", None), (b"c", b"1")])
+    left, _ = compacted([*rows([old], since=0), *rows([new])], now_ms=GROUP_WAIT_MS - 1, unread=0)
+    assert list(content(left)) == [0, 2, 3]
+    assert list(content(compacted(left, now_ms=GROUP_WAIT_MS, unread=0)[0])) == [2, 3]

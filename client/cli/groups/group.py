@@ -397,12 +397,15 @@ async def _ends_of(admin: Admin, scope: OffsetResetScope) -> list[OffsetReset]:
 async def _forget_finished(admin: Admin, group: str, unmoved: list[OffsetReset]) -> list[OffsetReset]:
     """Commit again those offsets that list finished records after them, so that the group gets these records too.
 
-    The group of a `topic copy` forgets its gaps and its pause in the same way.
+    The group of a `topic copy` forgets its gaps and its pause in the same way, and any group the deletions that it has
+    missed in a compacted topic (rule 133 of replication-rules.md).
     """
     resets = {TopicPartition(one.topic, one.partition): one for one in unmoved}
     wanted = [partition for partition, one in resets.items() if one.error is None]
     committed = await admin.group_offsets(group, wanted) if wanted else {}
-    if noted := [resets[partition] for partition, one in committed.items() if is_note(one.metadata) or is_copy(group)]:
+    topics = [await admin.describe_topic(name) for name in dict.fromkeys(partition.topic for partition in committed)]
+    renewed = {topic.name for topic in topics if is_copy(group) or "compact" in topic.config.cleanup_policy}
+    if noted := [resets[at] for at, one in committed.items() if is_note(one.metadata) or at.topic in renewed]:
         for one in await commit_resets(noted, partial(admin.alter_offsets, group)):
             resets[TopicPartition(one.topic, one.partition)] = one
     return list(resets.values())

@@ -156,6 +156,8 @@ async def _commit(job: GroupConsumeJob, consumer: Consumer) -> None:
 
 def _with_remedy(job: GroupConsumeJob, error: OffsetOutOfRangeError) -> OffsetOutOfRangeError:
     """Add a remedy to the message: every member that gets the partition would fail with the same error."""
+    if error.reason is Reason.TOMBSTONES_REMOVED:  # it has its own
+        return error
     to = "earliest" if error.reason is Reason.OFFSET_BELOW_START else "latest"
     seek = command_line("penstock group seek", job.group, options=f"--topic TOPIC:PARTITION --to {to}")
     remedy = f"stop the group's members, then move its offsets: {seek}"

@@ -40,6 +40,7 @@ from penstock.client.copying.retention import has_overdue
 from penstock.client.producer.options import CompressionName
 from penstock.protocol.printable import command_line
 from penstock.protocol.retention_limits import WRONG_STATES, loses_events
+from penstock.protocol.tombstones import may_outlast_tombstones
 
 _SHOWN_NAME = 100
 """How many characters of a topic's name go into the group's name, which may have at most 249."""
@@ -233,15 +234,12 @@ async def _copy(
 async def _behind_tombstones(
     settings: Settings, source: TopicDescription, committed: Mapping[int, CommittedOffset]
 ) -> list[TopicPartition]:
-    """Return the partitions in which a tombstone may have expired while the copy stood still before it.
-
-    Half of the retention is a margin, as in EndOffsetTracker.
-    """
-    since_ms = time.time() * 1000 - source.config.delete_retention_ms / 2
+    """Return the partitions in which a tombstone may have expired while the copy stood still before it."""
+    now_ms, kept_ms = int(time.time() * 1000), source.config.delete_retention_ms
     paused = {
         TopicPartition(source.name, at): one.offset
         for at, one in committed.items()
-        if one.offset > 0 and one.commit_time_ms <= since_ms
+        if one.offset > 0 and may_outlast_tombstones(now_ms - one.commit_time_ms, kept_ms)
     }
     if not paused:
         return []

@@ -26,6 +26,7 @@ from penstock.client.errors import RefusedError, denied_topic, is_retriable, is_
 from penstock.client.records import CommittedOffset, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tombstones import ReadingStart
 from penstock.v1 import group_service_pb2 as pb
 
 Key: TypeAlias = tuple[bytes, int]
@@ -65,6 +66,8 @@ class OwnedPartition:
     state: PartitionOwnershipState = PartitionOwnershipState.READ
     deadline_ms: int = 0
     """When a revoked partition is lost."""
+    reading_start: ReadingStart | None = None
+    """Since when the group has only moved forward to `committed`."""
 
 
 class AssignmentChange(NamedTuple):
@@ -212,7 +215,14 @@ def _hold(assigned: pb.AssignedPartition) -> OwnedPartition:
     committed = committed_of(assigned.committed) if assigned.HasField("committed") else None
     partition = TopicPartition(assigned.topic, assigned.partition)
     key = (assigned.topic_id, assigned.partition)
-    return OwnedPartition(key, partition, assigned.granted_generation, committed, assigned.is_committing)
+    hold = OwnedPartition(key, partition, assigned.granted_generation, committed, assigned.is_committing)
+    hold.reading_start = None if committed is None else reading_start_of(assigned.committed)
+    return hold
+
+
+def reading_start_of(committed: pb.CommittedOffset) -> ReadingStart:
+    """Return since when a group has only moved forward to this offset."""
+    return ReadingStart(committed.reading_since_ms or committed.commit_time_ms, committed.tombstones_below)
 
 
 def committed_of(committed: pb.CommittedOffset) -> CommittedOffset:

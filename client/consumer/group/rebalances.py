@@ -29,6 +29,7 @@ from penstock.client.consumer.group.member import (
     OwnedPartition,
     PartitionOwnershipState,
     committed_of,
+    reading_start_of,
 )
 from penstock.client.consumer.group.options import GroupConfig
 from penstock.client.consumer.group.positions import ConsumerPositions
@@ -140,8 +141,9 @@ class StartPositionResolver:
             request.partitions.add(topic_id=hold.key[0], partition=hold.key[1])
         answer = await fetch_offsets(self._session, request, self._client)
         settled = {(offset.topic_id, offset.partition): committed_of(offset.committed) for offset in answer.offsets}
+        starts = {(offset.topic_id, offset.partition): reading_start_of(offset.committed) for offset in answer.offsets}
         for hold in holds:
-            hold.committed, hold.is_committing = settled.get(hold.key), False
+            hold.committed, hold.is_committing, hold.reading_start = settled.get(hold.key), False, starts.get(hold.key)
 
     def _nothing_committed(self, hold: OwnedPartition) -> PenstockError:
         topic, partition = hold.partition
@@ -391,6 +393,7 @@ class RebalanceHandler:
                 hold.partition, start_position.offset, start_position.last_epoch
             )
             self._begun.add(hold)
+            cursor.reading_start = hold.reading_start
             dependencies.positions.add_partition(
                 hold.partition,
                 start_position.offset,

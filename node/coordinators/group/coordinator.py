@@ -337,6 +337,10 @@ class GroupCoordinator(BaseCoordinator):
         """Return a durable committed offset as the log has it, or None."""
         return self._housekeeping.committed(group_id, partition)
 
+    def stored_commits(self, group_id: str) -> Mapping[GroupPartition, OffsetCommitValue]:
+        """Return a group's durable committed offsets as the log has them."""
+        return self._housekeeping.of_group(group_id)
+
     def transactional_offsets(self) -> dict[str, Mapping[GroupPartition, OffsetCommitValue]]:
         """Return the committed offsets of each group in which a transaction is open, or has left its fence."""
         return {name: self._housekeeping.of_group(name) for _, name in sorted(self._staged.producer_counts())}

@@ -4,7 +4,8 @@ A round looks at all logs once and compacts those that are due. One process serv
 
 Every replica compacts its own log, whether it leads or follows. Replicas may differ in how far they are compacted, but
 never in the content of a record. A tombstone is removed only when every replica has *passed* it, that is, copied it
-(rule 19). The plan consists of *steps*, each of which rewrites one range of offsets.
+(rule 19). By default it is also *held* for the groups and queues that have yet to read it (rule 133). The plan consists
+of *steps*, each of which rewrites one range of offsets.
 
 Steps are written in small groups with pauses between them, so that appends are hardly delayed. Runs in the loop thread
 only. A compaction may be interrupted at any time (the node stops, the log is reset); the next one starts from the
@@ -28,9 +29,11 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.awaited_writes import AwaitedWrites
 from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
 from penstock.node.partitions.cleanup.policy import EARLY_SHARE, CompactionCandidate, due_logs
+from penstock.node.partitions.cleanup.tombstone_holds import NO_HOLD, FindHolds, TombstoneHold, TombstoneHoldCache
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.threads import Work, in_thread, in_thread_for_each, wait_for_exit
 from penstock.protocol.prefix_quotas import QuotaKey
+from penstock.protocol.tombstones import GROUP_WAIT_MS, waits_for_groups
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.raft.metadata.prefix_usage import usage_of
 from penstock.storage import (
@@ -71,6 +74,7 @@ class PlannedCompactionWrite(NamedTuple):
     keys: int = 0  # how many keys they had
     due_ms: int | None = None  # the wall time at which the next tombstone may be removed
     is_partial: bool = False  # it ended early, because the memory for keys was used up
+    held_offset: int | None = None  # of the first tombstone that only waits for groups
 
 
 class CompactionPlanner(Protocol):
@@ -139,6 +143,7 @@ def _request(store_path: Path, log: Log, task: CompactionParameters) -> bytes:
         max_key_bytes=task.max_key_bytes,
         retention_ms=task.retention_ms,
         end_offset=task.end_offset,
+        unread_offset=task.unread_offset,
     ).SerializeToString()
 
 
@@ -191,7 +196,8 @@ def _planned(log: Log, frame: pb.CompactionFrame) -> PlannedCompactionWrite:
         # `data_id` and `cuts` show the store whether the log was reset or truncated since the plan was made.
         write = Compact(log, (end.data_id, end.cuts), at, at, (), (), cleaned_offset=at)
         due_ms = end.due_ms if end.HasField("due_ms") else None
-        return PlannedCompactionWrite(write, True, end.records_read, end.keys, due_ms, end.partial)  # noqa: FBT003  a NamedTuple
+        held = end.held_offset if end.HasField("held_offset") else None
+        return PlannedCompactionWrite(write, True, end.records_read, end.keys, due_ms, end.partial, held)  # noqa: FBT003  a NamedTuple
     failure = frame.failure
     if failure.HasField("block"):
         block = failure.block
@@ -240,6 +246,10 @@ class _LastCompaction:
     passed_offset: int
     """The offset that every replica had passed at that time (rule 19)."""
     was_partial: bool
+    began_ms: int
+    """The wall time by which it has judged tombstones."""
+    held_offset: int | None
+    """The offset of the first tombstone that has stayed only for groups (rule 133)."""
 
 
 class _CompactionResult(NamedTuple):
@@ -247,6 +257,10 @@ class _CompactionResult(NamedTuple):
 
     due_ms: int | None = None
     is_partial: bool = False
+    held_offset: int | None = None
+
+
+_Candidates = dict[CompactionCandidate, tuple[Partition, TopicConfig]]
 
 
 class LogCompactor:
@@ -262,6 +276,7 @@ class LogCompactor:
         limits: CompactionLimits,
         *,
         on_damage: Callable[[DamagedStoreError], None],
+        find_holds: FindHolds,
     ) -> None:
         self._partitions = partitions
         self._image = image
@@ -269,6 +284,7 @@ class LogCompactor:
         self._planner = planner
         self._wall = wall
         self._limits = limits
+        self._holds = TombstoneHoldCache(find_holds)
         self._past: dict[PartitionKey, _LastCompaction] = {}
         self._waiting_since: dict[PartitionKey, int | None] = {}
         """Since when tombstones wait, in logs that were not compacted since the node started."""
@@ -299,10 +315,11 @@ class LogCompactor:
 
     async def compact_due(self) -> bool:
         """Do a round. Return whether it has compacted a log. Raises DamagedStoreError."""
-        candidates = {}
+        candidates: _Candidates = {}
         for partition, config, internal in self._compacted():
             if (candidate := await self._candidate(partition, config, internal=internal)) is not None:
                 candidates[candidate] = (partition, config)
+        candidates = await self._with_holds(candidates)
         has_compacted = False
         wanted = [candidate for candidate in candidates if candidate.key in self.wanted]
         self.wanted.clear()
@@ -315,6 +332,28 @@ class LogCompactor:
                 await self._compact_and_record(partition, log, config, now_ms)
                 has_compacted = True
         return has_compacted
+
+    async def _with_holds(self, candidates: _Candidates) -> _Candidates:
+        """Ask how far the groups have read where tombstones are due or held. Those that they have read are due now."""
+        now_ms = self._wall.now_ms()
+        held = {key: last.held_offset for key, last in self._past.items() if last.held_offset is not None}
+        due = {one.key for one in candidates if one.tombstones_due_ms is not None and one.tombstones_due_ms <= now_ms}
+        topic_ids = {key.topic_id for key in due | held.keys() if self._waits_for_groups(key)}
+        await self._holds.refresh(topic_ids, monotonic_ms())
+        read = {key for key, offset in held.items() if offset < (self._hold(key) or NO_HOLD).offset}
+        return {
+            one._replace(tombstones_due_ms=now_ms) if one.key in read else one: at for one, at in candidates.items()
+        }
+
+    def _waits_for_groups(self, key: PartitionKey) -> bool:
+        topic = self._image().topics.get(key.topic_id)
+        if topic is None or topic.internal:
+            return False
+        return waits_for_groups(topic.config.delete_retention_ms, topic.config.explicit)
+
+    def _hold(self, key: PartitionKey) -> TombstoneHold | None:
+        """Return the hold on a log, or None if its tombstones wait for no group."""
+        return self._holds.hold(key) if self._waits_for_groups(key) else None
 
     def _is_unchanged(self, partition: Partition, config: TopicConfig) -> bool:
         """Whether the replica is still here, and its topic has the same settings: a round can take hours."""
@@ -339,7 +378,7 @@ class LogCompactor:
             passed = min(passed, _removable_below(partition))  # it falls if a replica or a lease has appeared
             now_s = asyncio.get_running_loop().time()
             self._past[partition.key] = _LastCompaction(
-                now_s, not has_progressed, result.due_ms, passed, result.is_partial
+                now_s, not has_progressed, result.due_ms, passed, result.is_partial, now_ms, result.held_offset
             )
 
     def _compacted(self) -> list[tuple[Partition, TopicConfig, bool]]:
@@ -408,9 +447,11 @@ class LogCompactor:
         if last_compaction is None:
             since_ms = self._waiting_since[partition.key]
             return None if since_ms is None else since_ms + config.delete_retention_ms
-        if last_compaction.was_vain and partition.passed_offset <= last_compaction.passed_offset:
+        due_ms = last_compaction.tombstones_due_ms
+        were_due = due_ms is not None and due_ms <= last_compaction.began_ms
+        if were_due and last_compaction.was_vain and partition.passed_offset <= last_compaction.passed_offset:
             return None
-        return last_compaction.tombstones_due_ms
+        return due_ms
 
     async def _compact(
         self, partition: Partition, log: Log, config: TopicConfig, now_ms: int, passed: int
@@ -418,7 +459,7 @@ class LogCompactor:
         """Compact one log. Raises StorageError."""
         began_s, before = asyncio.get_running_loop().time(), log.state
         await self._writes.commit(Flush(log))  # the planning process does not see the journal
-        end_offset = _end_offset(partition)
+        end_offset, hold = _end_offset(partition), self._hold(partition.key)
         task = CompactionParameters(
             now_ms,
             config.delete_retention_ms,
@@ -427,6 +468,7 @@ class LogCompactor:
             self._limits.key_bytes,
             retention_ms=retention_of(config).retention_ms or 0,
             end_offset=end_offset,
+            unread_offset=None if hold is None else hold.offset,
         )
         group: list[Compact] = []
         size, summary = 0, None
@@ -456,7 +498,10 @@ class LogCompactor:
             before.size_bytes,
             summary.keys,
         )
-        return _CompactionResult(summary.due_ms, summary.is_partial)
+        if hold is not None and after.tombstones_below > max(before.tombstones_below, hold.offset):
+            text = "partition %s: %s may miss deletions: tombstones below offset %d have waited %d days, and are gone"
+            LOG.warning(text, partition.name, hold.reader, after.tombstones_below, GROUP_WAIT_MS // 86_400_000)
+        return _CompactionResult(summary.due_ms, summary.is_partial, summary.held_offset)
 
     async def _write_what_is_left(self, partition: Partition, log: Log, group: Sequence[Compact]) -> bool:
         """Like `_write`, but only for the steps from the log's first batch on.

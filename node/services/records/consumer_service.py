@@ -442,6 +442,7 @@ class ConsumeStreamHandler:
             high_watermark=partition.high_watermark,
             last_stable_offset=partition.last_stable_offset,
             log_start_offset=partition.log_start_offset,
+            tombstones_below=partition.tombstones_below,
         )
 
 

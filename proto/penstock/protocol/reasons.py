@@ -80,6 +80,7 @@ class Reason(Enum):
     DIVERGED = Meaning(
         _C.FAILED_PRECONDITION, _D, "the log differs from what was read; metadata says where to continue"
     )
+    TOMBSTONES_REMOVED = Meaning(_C.OUT_OF_RANGE, _D, "compaction has removed tombstones that the group had not read")
     RECORDS_LOST = Meaning(_C.DATA_LOSS, _D, "no replica has some records of the range that metadata names")
     OUT_OF_ORDER_SEQUENCE = Meaning(_C.FAILED_PRECONDITION, _D, "earlier batches of this producer are missing")
     UNKNOWN_PRODUCER = Meaning(_C.FAILED_PRECONDITION, _D, "the producer is not known here, and its sequence is not 0")

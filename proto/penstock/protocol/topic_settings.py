@@ -196,8 +196,10 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
         feature_level=3,
         kafka_name="delete.retention.ms",
         api_name="delete_retention_time",
-        text="How long a compacted topic keeps a tombstone, at least: 0 to 10,000 years.",
-        summary="How long a compacted topic keeps a tombstone, the record that deletes a key.",
+        text="How long a compacted topic keeps a tombstone, at least: 0 to 10,000 years. Unless this is set, a "
+        "tombstone also waits for groups and queues, for 30 days at most.",
+        summary="How long a compacted topic keeps a tombstone, the record that deletes a key. Unless this is set, it "
+        "also waits up to 30 days for groups.",
     ),
     TopicSetting(
         "min_compaction_lag_ms",

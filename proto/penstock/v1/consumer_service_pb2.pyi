@@ -298,6 +298,7 @@ class ConsumedPartition(_message.Message):
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     BATCHES_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     assignment_id: _builtins.int
     leader_epoch: _builtins.int
     high_watermark: _builtins.int
@@ -305,6 +306,8 @@ class ConsumedPartition(_message.Message):
     last_stable_offset: _builtins.int
     """First offset of an undecided transaction, or the high watermark."""
     log_start_offset: _builtins.int
+    tombstones_below: _builtins.int
+    """As in FoundOffset, of the replica that answers. Nodes before version 0.23 send 0."""
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.StoredBatch]:
         """In offset order, without a gap to the batches before. The first may begin below fetch_offset: skip those records."""
@@ -323,10 +326,11 @@ class ConsumedPartition(_message.Message):
         log_start_offset: _builtins.int = ...,
         batches: _abc.Iterable[_record_pb2.StoredBatch] | None = ...,
         error: _status_pb2.Status | None = ...,
+        tombstones_below: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_id", b"assignment_id", "batches", b"batches", "error", b"error", "high_watermark", b"high_watermark", "last_stable_offset", b"last_stable_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_id", b"assignment_id", "batches", b"batches", "error", b"error", "high_watermark", b"high_watermark", "last_stable_offset", b"last_stable_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

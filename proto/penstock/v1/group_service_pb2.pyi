@@ -719,6 +719,8 @@ class CommittedOffset(_message.Message):
     MEMBER_ID_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    READING_SINCE_MS_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     leader_epoch: _builtins.int
     metadata: _builtins.str
@@ -727,6 +729,11 @@ class CommittedOffset(_message.Message):
     """empty: not committed by a member"""
     generation: _builtins.int
     origin: Global___OffsetOrigin.ValueType
+    reading_since_ms: _builtins.int
+    """In a compacted topic: since when members have only moved the offset forward, and FoundOffset.tombstones_below at that
+    time. They show whether the group may have missed a deletion (docs/protocol/consuming.md). 0: use commit_time_ms.
+    """
+    tombstones_below: _builtins.int
     def __init__(
         self,
         *,
@@ -737,10 +744,12 @@ class CommittedOffset(_message.Message):
         member_id: _builtins.str = ...,
         generation: _builtins.int = ...,
         origin: Global___OffsetOrigin.ValueType = ...,
+        reading_since_ms: _builtins.int = ...,
+        tombstones_below: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "reading_since_ms", b"reading_since_ms", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015

@@ -97,7 +97,9 @@ class TopicConfig(_message.Message):
 
     @_builtins.property
     def delete_retention_time(self) -> _duration_pb2.Duration:
-        """How long a tombstone stays, at least, in a compacted topic. Default: 24 h."""
+        """How long a tombstone stays, at least, in a compacted topic. Default: 24 h, and then until the groups and queues of its
+        partition have read it, for 30 days at most. Once a request has set this, also to 24 h, it waits for nobody.
+        """
 
     @_builtins.property
     def min_compaction_lag(self) -> _duration_pb2.Duration:

@@ -25,8 +25,11 @@ from penstock.client.keys.sampling import PartitionBounds, select
 from penstock.client.tables.scan import TopicScan
 from penstock.v1.consumer_service_pb2 import SubscribeRequest
 from penstock.v1.consumer_service_pb2_grpc import ConsumerServiceStub
+from penstock.v1.group_service_pb2 import FetchOffsetsRequest
+from penstock.v1.group_service_pb2_grpc import GroupServiceStub
 from tests.cluster.compacted import BUSY_KEYS, KEYS, CompactedTopic
 from tests.cluster.conftest import CALM
+from tests.commands import run_process
 from tests.names import new_name
 
 pytestmark = pytest.mark.long
@@ -235,3 +238,28 @@ async def test_rule_110_a_table_reads_on_up_to_a_time(bootstrap, topic, monkeypa
     expected = (KEYS[:7], END) if is_reached else (KEYS, END + 3)
     assert (piece.table["_key"].to_pylist(), piece.offsets[0].offset) == expected
     assert ("keys may be missing" in caplog.text) == is_reached
+
+
+async def test_rule_133_a_seek_that_moves_nothing_accepts_missed_deletions(bootstrap, topic):
+    async def reading_since_ms():
+        async with grpc.aio.insecure_channel(bootstrap) as channel:
+            answer = await GroupServiceStub(channel).FetchOffsets(FetchOffsetsRequest(group_id=topic.name))
+        return answer.offsets[0].committed.reading_since_ms
+
+    await topic.admin.alter_offsets(topic.name, {TopicPartition(topic.name, 0): 3})
+    before = await reading_since_ms()
+    words = ("group", "seek", topic.name, "--topic", topic.name, "--to", "+0", "--yes", "-b", bootstrap)
+    assert (await asyncio.to_thread(run_process, *words)).code == 0
+    assert await reading_since_ms() > before > 0
+
+
+async def test_rule_133_the_tombstones_of_a_copy_wait_until_their_time_is_named(bootstrap, topic):
+    async def waits():
+        async with Consumer(bootstrap, topics=[copy]) as consumer:
+            return consumer._runtime.session.metadata.catalog.topics[copy].tombstones_wait
+
+    copy = new_name("copy")
+    assert (await asyncio.to_thread(run_process, "topic", "copy", topic.name, copy, "-b", bootstrap)).code == 0
+    assert await waits()
+    await topic.admin.alter_topic(copy, {"delete_retention_ms": 86_400_000})
+    assert not await waits()

@@ -14,6 +14,7 @@ from penstock.node.partitions.cleanup import log_compactor
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor, PlannedCompactionWrite
 from penstock.node.partitions.cleanup.policy import PAUSE_MS
+from penstock.node.partitions.cleanup.tombstone_holds import TombstoneHold
 from penstock.node.partitions.compaction_bounds import CompactionBounds
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.prefix_quotas import PrefixQuotaInfo
@@ -69,7 +70,9 @@ class Bench:
     def __init__(
         self, store: Store, log: Log, config: TopicConfig, *, grows: bool = True, key_bytes: int = 1 << 20
     ) -> None:
-        self.runs = 0
+        self.runs = self.questions = 0
+        self.holds = {}
+        self.now_ms = NOW_MS
         self.is_reserve_low = False
         self.when_planned: Callable[[], None] = lambda: None
         self.before_compact: Callable[[], object] = lambda: None
@@ -86,10 +89,15 @@ class Bench:
             lambda: SimpleNamespace(topics={log.key.topic_id: topic}, prefix_quotas=self.quotas),  # type: ignore[arg-type, return-value]
             self._submit,
             self,
-            RetentionClock(lambda: NOW_MS, lambda: True),
+            RetentionClock(lambda: self.now_ms, lambda: True),
             CompactionLimits(1, key_bytes, 1 << 20, lambda: self.is_reserve_low),
             on_damage=lambda _: None,
+            find_holds=self._find_holds,
         )
+
+    async def _find_holds(self, topic_ids):
+        self.questions += 1
+        return self.holds
 
     def _submit(self, write: Write) -> None:
         if isinstance(write, Compact):
@@ -107,7 +115,9 @@ class Bench:
             if isinstance(item, CompactionSummary):
                 at = item.cleaned_offset
                 write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
-                yield PlannedCompactionWrite(write, last=True, due_ms=item.due_ms, is_partial=item.is_partial)
+                yield PlannedCompactionWrite(
+                    write, last=True, due_ms=item.due_ms, is_partial=item.is_partial, held_offset=item.held_offset
+                )
             else:
                 yield PlannedCompactionWrite(Compact(log, run.content, *item[:5]))
         if self._grows:
@@ -249,6 +259,44 @@ async def test_tombstones_that_wait_for_a_replica_are_not_looked_at_until_it_is_
     bench.replica.passed_offset = BATCHES + 1
     assert await bench.compactor.compact_due()
     assert log.state.record_count == 0
+
+
+async def test_rule_133_a_held_log_is_read_again_only_when_its_group_has_moved(store, monkeypatch):
+    """Each look reads the whole log, and each question goes to all coordinators."""
+    log = new_log(store)
+    append(store, log, record(0, b"k", b"1"), record(1, b"k", None), record(2, b"z", b"1"))
+    done(store, CheckpointHighWatermark(log, 3))
+    bench = Bench(store, log, CONFIG, grows=False)
+    bench.replica.passed_offset, bench.holds = 3, {log.key: TombstoneHold(1, "group 'g'")}
+    monkeypatch.setattr(log_compactor, "monotonic_ms", lambda: bench.now_ms)
+
+    async def after(elapsed_ms):
+        bench.now_ms += elapsed_ms
+        bench.long_after()
+        await bench.compactor.compact_due()
+        return bench.runs, bench.questions, log.state.tombstones_below
+
+    assert await after(0) == (1, 0, 0)
+    assert await after(CONFIG.delete_retention_ms) == (2, 1, 0)
+    assert await after(PAUSE_MS - 1) == (2, 1, 0)
+    assert await after(1) == (2, 2, 0)
+    bench.holds = {log.key: TombstoneHold(2, "group 'g'")}
+    assert await after(PAUSE_MS) == (3, 3, 2)
+    assert await after(PAUSE_MS) == (3, 3, 2)
+
+
+async def test_rule_133_internal_topics_wait_for_no_group(store):
+    log = new_log(store)
+    append(store, log, record(0, b"k", None), record(1, b"z", b"1"))
+    done(store, CheckpointHighWatermark(log, 2))
+    bench = Bench(store, log, CONFIG, grows=False)
+    bench.replica.passed_offset, bench.holds = 2, {log.key: TombstoneHold(0, "group 'g'")}
+    assert await bench.compactor.compact_due()
+    bench.topic.internal = True
+    bench.now_ms += CONFIG.delete_retention_ms
+    bench.long_after()
+    assert await bench.compactor.compact_due()
+    assert (bench.questions, log.state.tombstones_below) == (0, 1)
 
 
 async def test_a_node_that_starts_knows_which_tombstones_wait(store: Store) -> None:

@@ -7,6 +7,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 
 from penstock.protocol.limits import DEFAULT_MAX_BATCH_BYTES, MAX_BATCH_BYTES
+from penstock.protocol.tombstones import waits_for_groups
 from penstock.raft.metadata.topic_config import InvalidConfigError, TopicConfig, altered, defaults, initial
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as pb
@@ -182,3 +183,20 @@ def test_finished_records_go_only_where_retention_applies() -> None:
         assert not replace(config, **other).deletes_finished
     with pytest.raises(InvalidConfigError, match="finished_retention_time has no effect if cleanup_policy is compact"):
         altered(config, pb.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT), [], 1)
+
+
+def test_rule_133_tombstones_wait_for_groups_unless_somebody_has_named_their_time():
+    def waits(config):
+        return waits_for_groups(config.delete_retention_ms, config.explicit)
+
+    day = {"delete_retention_time": Duration(seconds=86_400)}
+    unnamed, named = initial(pb.TopicConfig(), 3), initial(pb.TopicConfig(**day), 3)
+    assert waits(unnamed)
+    assert [waits(initial(one.to_proto(), 3)) for one in (unnamed, named)] == [True, False]
+    assert not waits(named)
+    assert not waits(altered(unnamed, pb.TopicConfig(**day), (), 3))
+    assert not waits(altered(unnamed, pb.TopicConfig(delete_retention_time=Duration(seconds=5)), (), 3))
+    assert not waits(altered(named, pb.TopicConfig(min_dirty_ratio=0.1), (), 3))
+    assert waits(altered(named, pb.TopicConfig(), ["delete_retention_time"], 3))
+    assert waits(initial(pb.TopicConfig(restoring="backup", **day), 3))
+    assert not waits(initial(pb.TopicConfig(restoring="backup", explicit=list(day), **day), 3))

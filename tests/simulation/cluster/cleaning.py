@@ -132,6 +132,6 @@ class Planner:
             if isinstance(item, CompactionSummary):
                 at = item.cleaned_offset
                 write = Compact(log, run.content, at, at, (), (), cleaned_offset=at)
-                yield PlannedCompactionWrite(write, True, item.records, item.keys, item.due_ms, item.is_partial)  # noqa: FBT003
+                yield PlannedCompactionWrite(write, True, *item[1:])  # noqa: FBT003
             else:
                 yield PlannedCompactionWrite(Compact(log, run.content, *item[:4], item.tombstones_below))

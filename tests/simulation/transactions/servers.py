@@ -161,6 +161,10 @@ class Servers:
         """See LogEndOffsetSource."""
         return 1 << 40
 
+    def tombstones_below(self, partition: GroupPartition) -> int:
+        """See LogEndOffsetSource."""
+        return 0
+
     def _asked(
         self, transaction: TransactionKey, participant: Any, answered: Callable[[TransactionRegistrationStatus], None]
     ) -> None:

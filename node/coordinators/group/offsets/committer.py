@@ -24,6 +24,7 @@ from penstock.node.coordinators.group.offsets.commit_validation import (
 )
 from penstock.node.coordinators.group.offsets.former_owners import with_former_commits
 from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
+from penstock.node.coordinators.group.offsets.reading_starts import with_reading_start
 from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue, OffsetsRecord
 from penstock.node.coordinators.group.offsets.staging_rules import GroupOffsetsView
 from penstock.node.coordinators.group.offsets.table import is_stale
@@ -32,6 +33,7 @@ from penstock.node.coordinators.internal_log.log import CoordinatorLogWrite
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
+from penstock.protocol.tombstones import ReadingStart
 from penstock.raft.metadata.image import GroupPartition, MetadataImage
 from penstock.v1 import consumer_service_pb2
 from penstock.v1 import group_service_pb2 as pb
@@ -189,6 +191,7 @@ class OffsetCommitWrite:
                 self._stale[index] = PenstockError(Reason.STALE_COMMIT, text)
             else:
                 commit = with_first_commit(commit, replaced, is_restored=call.is_restore)
+                commit = with_reading_start(commit, replaced)
                 value = with_former_commits(commit, replaced, call.members) if commit.offset >= 0 else None
                 records.append(OffsetCommitRecord(call.group_id, partition, value))
         return records
@@ -228,6 +231,10 @@ class LogEndOffsetSource(Protocol):
 
     def known(self, partition: GroupPartition) -> int:
         """Return an offset that the high watermark has reached."""
+        ...
+
+    def tombstones_below(self, partition: GroupPartition) -> int:
+        """Return an offset below which compaction has removed tombstones. It may have come further."""
         ...
 
     async def ask(self, partitions: Sequence[GroupPartition]) -> dict[GroupPartition, int]:
@@ -390,7 +397,16 @@ class OffsetCommitHandler:
                 self._submit(call)
         self._waiting_for_ends.pop(group_id, None)
 
+    def _note_starts(self, call: PendingOffsetCommit) -> None:
+        """Give the offsets of compacted topics the start that they have unless they continue others (rule 133)."""
+        topics = self._image().topics
+        for index, (partition, commit) in enumerate(zip(call.partitions, call.commits, strict=True)):
+            if (topic := topics.get(partition.topic_id)) is not None and topic.config.compacts:
+                start = ReadingStart(commit.commit_time_ms, self._ends.tombstones_below(partition))
+                call.commits[index] = commit._replace(reading_start=start)
+
     def _submit(self, call: PendingOffsetCommit) -> None:
+        self._note_starts(call)
         for part in call.parts():
             try:
                 self._log.submit(part)
@@ -419,6 +435,7 @@ class OffsetCommitHandler:
 
 def committed_message(commit: OffsetCommitValue) -> pb.CommittedOffset:
     """Return a committed offset as the API shows it."""
+    reading_since_ms, tombstones_below = commit.reading_start or (0, 0)
     return pb.CommittedOffset(
         offset=commit.offset,
         leader_epoch=commit.leader_epoch,
@@ -427,6 +444,8 @@ def committed_message(commit: OffsetCommitValue) -> pb.CommittedOffset:
         member_id=commit.member_id,
         generation=commit.generation,
         origin=_ORIGINS.get(commit.origin, pb.OFFSET_ORIGIN_HERE),
+        reading_since_ms=reading_since_ms,
+        tombstones_below=tombstones_below,
     )
 
 
@@ -462,11 +481,16 @@ class LogEndOffsetCache:
     """The known log ends of the partitions that groups read. A commit must not lie above them.
 
     A log end never moves back, except after an unclean election, so a value that was once reported stays valid. `local`
-    returns the high watermark of this node's replica, 0 if it has none. `find` asks the leaders.
+    returns the high watermark of this node's replica, 0 if it has none, and `local_tombstones` its `tombstones_below`.
+    `find` asks the leaders.
     """
 
-    def __init__(self, local: Callable[[GroupPartition], int], find: Find) -> None:
+    def __init__(
+        self, local: Callable[[GroupPartition], int], find: Find, local_tombstones: Callable[[GroupPartition], int]
+    ) -> None:
         self._local = local
+        self._local_tombstones = local_tombstones
+        self._tombstones_below: dict[GroupPartition, int] = {}
         self._find = find
         self._last_known: dict[GroupPartition, int] = {}
         self._silent_until_ms: dict[GroupPartition, int] = {}
@@ -474,6 +498,10 @@ class LogEndOffsetCache:
     def known(self, partition: GroupPartition) -> int:
         """Return an offset that the high watermark has reached."""
         return max(self._local(partition), self._last_known.get(partition, 0))
+
+    def tombstones_below(self, partition: GroupPartition) -> int:
+        """See LogEndOffsetSource."""
+        return max(self._local_tombstones(partition), self._tombstones_below.get(partition, 0))
 
     async def ask(self, partitions: Sequence[GroupPartition]) -> dict[GroupPartition, int]:
         """Return the high watermarks of the partitions whose leader answers."""
@@ -490,6 +518,8 @@ class LogEndOffsetCache:
             self._silent_until_ms.pop(partition, None)
             high_watermarks[partition] = answer.offset
             _remember(self._last_known, partition, answer.offset)
+            if answer.tombstones_below:
+                _remember(self._tombstones_below, partition, answer.tombstones_below)
         return high_watermarks
 
 

@@ -17,6 +17,7 @@ from penstock.node.coordinators.group.offsets.mirror_state import (
     encode_mirror_state,
     read_mirror_state,
 )
+from penstock.protocol.tombstones import ReadingStart
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 
 KEYS_KEPT = 65_536
@@ -103,6 +104,8 @@ class OffsetCommitValue(NamedTuple):
     """Who made that commit, unless it was `member_id`."""
     single_run: tuple[int, int] | None = None
     """Of a restored or copied offset: the times of the group's first and last use, if it was used once."""
+    reading_start: ReadingStart | None = None
+    """In a compacted topic: since when the group reads on (see reading_starts.py)."""
 
 
 class MemberPartitionCount(NamedTuple):
@@ -218,6 +221,7 @@ def _commit_value(commit: OffsetCommitValue | None) -> bytes | None:
 def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
     offset, leader_epoch, metadata, time_ms, member_id, client_id, generation, sequence, origin, former, *_ = commit
     run_first_ms, run_last_ms = commit.single_run or (0, 0)
+    reading_since_ms, tombstones_below = commit.reading_start or (0, 0)
     return pb.CommitValue(
         offset=offset,
         leader_epoch=leader_epoch,
@@ -233,6 +237,8 @@ def _commit_message(commit: OffsetCommitValue) -> pb.CommitValue:
         first_member_id=commit.first_member_id,
         run_first_ms=run_first_ms,
         run_last_ms=run_last_ms,
+        reading_since_ms=reading_since_ms,
+        tombstones_below=tombstones_below,
     )
 
 
@@ -336,6 +342,7 @@ def _commit_of(message: pb.CommitValue) -> OffsetCommitValue:
         message.first_commit_ms,
         message.first_member_id if message.HasField("first_member_id") else None,
         (message.run_first_ms, message.run_last_ms) if message.run_last_ms else None,
+        ReadingStart(message.reading_since_ms, message.tombstones_below) if message.reading_since_ms else None,
     )
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from penstock.node.coordinators.group.offsets.former_owners import with_former_commits
+from penstock.node.coordinators.group.offsets.reading_starts import with_reading_start
 from penstock.node.coordinators.group.offsets.records import (
     OffsetCommitRecord,
     OffsetCommitValue,
@@ -171,7 +172,7 @@ def end(  # noqa: PLR0913 - it takes each fact that it decides on
         replaced = view.committed(group_id, partition)
         if partition.topic_id in topics and not is_stale(replaced, commit):
             value = with_first_commit(commit._replace(commit_time_ms=now_ms), replaced)
-            value = with_former_commits(value, replaced, members)
+            value = with_former_commits(with_reading_start(value, replaced), replaced, members)
             records.append(OffsetCommitRecord(group_id, partition, value))
     return TransactionEndRecords([*records, fence(group_txn, now_ms)])
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%penstock/internal/v1/compaction.proto\x12\x14penstock.internal.v1\"\xf9\x01\n\x11\x43ompactionRequest\x12\x12\n\nstore_path\x18\x01 \x01(\t\x12\x11\n\tmap_bytes\x18\x02 \x01(\x04\x12\x10\n\x08local_id\x18\x03 \x01(\r\x12\x0e\n\x06now_ms\x18\x04 \x01(\x04\x12\x1b\n\x13\x64\x65lete_retention_ms\x18\x05 \x01(\x04\x12\x12\n\nmin_lag_ms\x18\x06 \x01(\x04\x12\x15\n\rpassed_offset\x18\x07 \x01(\x03\x12\x15\n\rmax_key_bytes\x18\x08 \x01(\x04\x12\x14\n\x0cretention_ms\x18\t \x01(\x04\x12\x17\n\nend_offset\x18\n \x01(\x03H\x00\x88\x01\x01\x42\r\n\x0b_end_offset\"\xbf\x01\n\x0f\x43ompactionFrame\x12\x34\n\x04step\x18\x01 \x01(\x0b\x32$.penstock.internal.v1.CompactionStepH\x00\x12\x32\n\x03\x65nd\x18\x02 \x01(\x0b\x32#.penstock.internal.v1.CompactionEndH\x00\x12:\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\'.penstock.internal.v1.CompactionFailureH\x00\x42\x06\n\x04kind\"\xdc\x01\n\x0e\x43ompactionStep\x12\x0f\n\x07\x64\x61ta_id\x18\x01 \x01(\r\x12\x0c\n\x04\x63uts\x18\x02 \x01(\r\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x12\n\nend_offset\x18\x04 \x01(\x03\x12\x35\n\x08replaced\x18\x05 \x03(\x0b\x32#.penstock.internal.v1.ReplacedBatch\x12\x30\n\x04rows\x18\x06 \x03(\x0b\x32\".penstock.internal.v1.CompactedRow\x12\x18\n\x10tombstones_below\x18\x07 \x01(\x03\"9\n\rReplacedBatch\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x13\n\x0bpayload_crc\x18\x02 \x01(\x07\"0\n\x0c\x43ompactedRow\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x0b\n\x03row\x18\x02 \x01(\x0c\"\x9b\x01\n\rCompactionEnd\x12\x0f\n\x07\x64\x61ta_id\x18\x01 \x01(\r\x12\x0c\n\x04\x63uts\x18\x02 \x01(\r\x12\x16\n\x0e\x63leaned_offset\x18\x03 \x01(\x03\x12\x14\n\x0crecords_read\x18\x04 \x01(\x04\x12\x0c\n\x04keys\x18\x05 \x01(\x04\x12\x13\n\x06\x64ue_ms\x18\x06 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07partial\x18\x07 \x01(\x08\x42\t\n\x07_due_ms\"w\n\x11\x43ompactionFailure\x12\x0f\n\x07\x64\x61maged\x18\x01 \x01(\x08\x12\r\n\x05stale\x18\x02 \x01(\x08\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x31\n\x05\x62lock\x18\x04 \x01(\x0b\x32\".penstock.internal.v1.DamagedBlock\"I\n\x0c\x44\x61magedBlock\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x0f\n\x07segment\x18\x03 \x01(\x04\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%penstock/internal/v1/compaction.proto\x12\x14penstock.internal.v1\"\xa7\x02\n\x11\x43ompactionRequest\x12\x12\n\nstore_path\x18\x01 \x01(\t\x12\x11\n\tmap_bytes\x18\x02 \x01(\x04\x12\x10\n\x08local_id\x18\x03 \x01(\r\x12\x0e\n\x06now_ms\x18\x04 \x01(\x04\x12\x1b\n\x13\x64\x65lete_retention_ms\x18\x05 \x01(\x04\x12\x12\n\nmin_lag_ms\x18\x06 \x01(\x04\x12\x15\n\rpassed_offset\x18\x07 \x01(\x03\x12\x15\n\rmax_key_bytes\x18\x08 \x01(\x04\x12\x14\n\x0cretention_ms\x18\t \x01(\x04\x12\x17\n\nend_offset\x18\n \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\runread_offset\x18\x0b \x01(\x03H\x01\x88\x01\x01\x42\r\n\x0b_end_offsetB\x10\n\x0e_unread_offset\"\xbf\x01\n\x0f\x43ompactionFrame\x12\x34\n\x04step\x18\x01 \x01(\x0b\x32$.penstock.internal.v1.CompactionStepH\x00\x12\x32\n\x03\x65nd\x18\x02 \x01(\x0b\x32#.penstock.internal.v1.CompactionEndH\x00\x12:\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\'.penstock.internal.v1.CompactionFailureH\x00\x42\x06\n\x04kind\"\xdc\x01\n\x0e\x43ompactionStep\x12\x0f\n\x07\x64\x61ta_id\x18\x01 \x01(\r\x12\x0c\n\x04\x63uts\x18\x02 \x01(\r\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x12\n\nend_offset\x18\x04 \x01(\x03\x12\x35\n\x08replaced\x18\x05 \x03(\x0b\x32#.penstock.internal.v1.ReplacedBatch\x12\x30\n\x04rows\x18\x06 \x03(\x0b\x32\".penstock.internal.v1.CompactedRow\x12\x18\n\x10tombstones_below\x18\x07 \x01(\x03\"9\n\rReplacedBatch\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x13\n\x0bpayload_crc\x18\x02 \x01(\x07\"0\n\x0c\x43ompactedRow\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x0b\n\x03row\x18\x02 \x01(\x0c\"\xc5\x01\n\rCompactionEnd\x12\x0f\n\x07\x64\x61ta_id\x18\x01 \x01(\r\x12\x0c\n\x04\x63uts\x18\x02 \x01(\r\x12\x16\n\x0e\x63leaned_offset\x18\x03 \x01(\x03\x12\x14\n\x0crecords_read\x18\x04 \x01(\x04\x12\x0c\n\x04keys\x18\x05 \x01(\x04\x12\x13\n\x06\x64ue_ms\x18\x06 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07partial\x18\x07 \x01(\x08\x12\x18\n\x0bheld_offset\x18\x08 \x01(\x03H\x01\x88\x01\x01\x42\t\n\x07_due_msB\x0e\n\x0c_held_offset\"w\n\x11\x43ompactionFailure\x12\x0f\n\x07\x64\x61maged\x18\x01 \x01(\x08\x12\r\n\x05stale\x18\x02 \x01(\x08\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x31\n\x05\x62lock\x18\x04 \x01(\x0b\x32\".penstock.internal.v1.DamagedBlock\"I\n\x0c\x44\x61magedBlock\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x0f\n\x07segment\x18\x03 \x01(\x04\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,19 +33,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\030dev.penstock.internal.v1P\001Z/penstock.dev/go/penstock/internal/v1;internalv1'
   _globals['_COMPACTIONREQUEST']._serialized_start=64
-  _globals['_COMPACTIONREQUEST']._serialized_end=313
-  _globals['_COMPACTIONFRAME']._serialized_start=316
-  _globals['_COMPACTIONFRAME']._serialized_end=507
-  _globals['_COMPACTIONSTEP']._serialized_start=510
-  _globals['_COMPACTIONSTEP']._serialized_end=730
-  _globals['_REPLACEDBATCH']._serialized_start=732
-  _globals['_REPLACEDBATCH']._serialized_end=789
-  _globals['_COMPACTEDROW']._serialized_start=791
-  _globals['_COMPACTEDROW']._serialized_end=839
-  _globals['_COMPACTIONEND']._serialized_start=842
-  _globals['_COMPACTIONEND']._serialized_end=997
-  _globals['_COMPACTIONFAILURE']._serialized_start=999
-  _globals['_COMPACTIONFAILURE']._serialized_end=1118
-  _globals['_DAMAGEDBLOCK']._serialized_start=1120
-  _globals['_DAMAGEDBLOCK']._serialized_end=1193
+  _globals['_COMPACTIONREQUEST']._serialized_end=359
+  _globals['_COMPACTIONFRAME']._serialized_start=362
+  _globals['_COMPACTIONFRAME']._serialized_end=553
+  _globals['_COMPACTIONSTEP']._serialized_start=556
+  _globals['_COMPACTIONSTEP']._serialized_end=776
+  _globals['_REPLACEDBATCH']._serialized_start=778
+  _globals['_REPLACEDBATCH']._serialized_end=835
+  _globals['_COMPACTEDROW']._serialized_start=837
+  _globals['_COMPACTEDROW']._serialized_end=885
+  _globals['_COMPACTIONEND']._serialized_start=888
+  _globals['_COMPACTIONEND']._serialized_end=1085
+  _globals['_COMPACTIONFAILURE']._serialized_start=1087
+  _globals['_COMPACTIONFAILURE']._serialized_end=1206
+  _globals['_DAMAGEDBLOCK']._serialized_start=1208
+  _globals['_DAMAGEDBLOCK']._serialized_end=1281
 # @@protoc_insertion_point(module_scope)

@@ -37,6 +37,7 @@ class CompactionRequest(_message.Message):
     MAX_KEY_BYTES_FIELD_NUMBER: _builtins.int
     RETENTION_MS_FIELD_NUMBER: _builtins.int
     END_OFFSET_FIELD_NUMBER: _builtins.int
+    UNREAD_OFFSET_FIELD_NUMBER: _builtins.int
     store_path: _builtins.str
     map_bytes: _builtins.int
     """not used: the size of the map follows from the file"""
@@ -54,6 +55,8 @@ class CompactionRequest(_message.Message):
     """0: no record is deleted because of its age"""
     end_offset: _builtins.int
     """only records below this offset are looked at"""
+    unread_offset: _builtins.int
+    """tombstones from here on wait for groups (rule 133); absent: none do"""
     def __init__(
         self,
         *,
@@ -67,14 +70,20 @@ class CompactionRequest(_message.Message):
         max_key_bytes: _builtins.int = ...,
         retention_ms: _builtins.int = ...,
         end_offset: _builtins.int | None = ...,
+        unread_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "end_offset", b"end_offset"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_unread_offset", b"_unread_offset", "end_offset", b"end_offset", "unread_offset", b"unread_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "delete_retention_ms", b"delete_retention_ms", "end_offset", b"end_offset", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "retention_ms", b"retention_ms", "store_path", b"store_path"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_unread_offset", b"_unread_offset", "delete_retention_ms", b"delete_retention_ms", "end_offset", b"end_offset", "local_id", b"local_id", "map_bytes", b"map_bytes", "max_key_bytes", b"max_key_bytes", "min_lag_ms", b"min_lag_ms", "now_ms", b"now_ms", "passed_offset", b"passed_offset", "retention_ms", b"retention_ms", "store_path", b"store_path", "unread_offset", b"unread_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__end_offset: _TypeAlias = _typing.Literal["end_offset"]  # noqa: Y015
     _WhichOneofArgType__end_offset: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset"]  # noqa: Y015
+    _WhichOneofReturnType__unread_offset: _TypeAlias = _typing.Literal["unread_offset"]  # noqa: Y015
+    _WhichOneofArgType__unread_offset: _TypeAlias = _typing.Literal["_unread_offset", b"_unread_offset"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__end_offset) -> _WhichOneofReturnType__end_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__unread_offset) -> _WhichOneofReturnType__unread_offset | None: ...
 
 Global___CompactionRequest: _TypeAlias = CompactionRequest  # noqa: Y015
 
@@ -206,6 +215,7 @@ class CompactionEnd(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     DUE_MS_FIELD_NUMBER: _builtins.int
     PARTIAL_FIELD_NUMBER: _builtins.int
+    HELD_OFFSET_FIELD_NUMBER: _builtins.int
     data_id: _builtins.int
     cuts: _builtins.int
     cleaned_offset: _builtins.int
@@ -215,6 +225,8 @@ class CompactionEnd(_message.Message):
     """wall time when the next tombstone may go"""
     partial: _builtins.bool
     """the memory for keys was used up"""
+    held_offset: _builtins.int
+    """of the first tombstone that only waits for groups"""
     def __init__(
         self,
         *,
@@ -225,14 +237,20 @@ class CompactionEnd(_message.Message):
         keys: _builtins.int = ...,
         due_ms: _builtins.int | None = ...,
         partial: _builtins.bool = ...,
+        held_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "due_ms", b"due_ms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "_held_offset", b"_held_offset", "due_ms", b"due_ms", "held_offset", b"held_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "cleaned_offset", b"cleaned_offset", "cuts", b"cuts", "data_id", b"data_id", "due_ms", b"due_ms", "keys", b"keys", "partial", b"partial", "records_read", b"records_read"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms", "_held_offset", b"_held_offset", "cleaned_offset", b"cleaned_offset", "cuts", b"cuts", "data_id", b"data_id", "due_ms", b"due_ms", "held_offset", b"held_offset", "keys", b"keys", "partial", b"partial", "records_read", b"records_read"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__due_ms: _TypeAlias = _typing.Literal["due_ms"]  # noqa: Y015
     _WhichOneofArgType__due_ms: _TypeAlias = _typing.Literal["_due_ms", b"_due_ms"]  # noqa: Y015
+    _WhichOneofReturnType__held_offset: _TypeAlias = _typing.Literal["held_offset"]  # noqa: Y015
+    _WhichOneofArgType__held_offset: _TypeAlias = _typing.Literal["_held_offset", b"_held_offset"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__due_ms) -> _WhichOneofReturnType__due_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__held_offset) -> _WhichOneofReturnType__held_offset | None: ...
 
 Global___CompactionEnd: _TypeAlias = CompactionEnd  # noqa: Y015
 

@@ -335,11 +335,13 @@ class ConsumedPartition(_message.Message):
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     BATCHES_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     assignment_id: _builtins.int
     leader_epoch: _builtins.int
     high_watermark: _builtins.int
     last_stable_offset: _builtins.int
     log_start_offset: _builtins.int
+    tombstones_below: _builtins.int
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredBatch]: ...
     @_builtins.property
@@ -354,10 +356,11 @@ class ConsumedPartition(_message.Message):
         log_start_offset: _builtins.int = ...,
         batches: _abc.Iterable[Global___StoredBatch] | None = ...,
         error: _status_pb2.Status | None = ...,
+        tombstones_below: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_id", b"assignment_id", "batches", b"batches", "error", b"error", "high_watermark", b"high_watermark", "last_stable_offset", b"last_stable_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_id", b"assignment_id", "batches", b"batches", "error", b"error", "high_watermark", b"high_watermark", "last_stable_offset", b"last_stable_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from penstock.v1 import mirror_service_pb2 as penstock_dot_v1_dot_mirror__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/offsets.proto\x12\x14penstock.internal.v1\x1a penstock/v1/mirror_service.proto\"\x99\x02\n\nOffsetsKey\x12\x31\n\x06\x63ommit\x18\x01 \x01(\x0b\x32\x1f.penstock.internal.v1.CommitKeyH\x00\x12\x37\n\trebalance\x18\x02 \x01(\x0b\x32\".penstock.internal.v1.RebalanceKeyH\x00\x12\x31\n\x06staged\x18\x03 \x01(\x0b\x32\x1f.penstock.internal.v1.StagedKeyH\x00\x12\x31\n\x06opaque\x18\x04 \x01(\x0b\x32\x1f.penstock.internal.v1.OpaqueKeyH\x00\x12\x31\n\x06mirror\x18\x05 \x01(\x0b\x32\x1f.penstock.internal.v1.MirrorKeyH\x00\x42\x06\n\x04kind\"B\n\tCommitKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x11\n\tpartition\x18\x03 \x01(\r\"\x9d\x03\n\x0b\x43ommitValue\x12\x0e\n\x06offset\x18\x01 \x01(\x03\x12\x19\n\x0cleader_epoch\x18\x02 \x01(\x05H\x00\x88\x01\x01\x12\x10\n\x08metadata\x18\x03 \x01(\t\x12\x16\n\x0e\x63ommit_time_ms\x18\x04 \x01(\x12\x12\x11\n\tmember_id\x18\x05 \x01(\t\x12\x11\n\tclient_id\x18\x06 \x01(\t\x12\x12\n\ngeneration\x18\x07 \x01(\x04\x12\x10\n\x08sequence\x18\x08 \x01(\x04\x12\x32\n\x06origin\x18\t \x01(\x0e\x32\".penstock.internal.v1.CommitOrigin\x12\x32\n\x06\x66ormer\x18\n \x03(\x0b\x32\".penstock.internal.v1.FormerCommit\x12\x17\n\x0f\x66irst_commit_ms\x18\x0b \x01(\x12\x12\x1c\n\x0f\x66irst_member_id\x18\x0c \x01(\tH\x01\x88\x01\x01\x12\x14\n\x0crun_first_ms\x18\r \x01(\x12\x12\x13\n\x0brun_last_ms\x18\x0e \x01(\x12\x42\x0f\n\r_leader_epochB\x12\n\x10_first_member_id\"1\n\x0c\x46ormerCommit\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"4\n\x0cRebalanceKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x12\n\ngeneration\x18\x02 \x01(\x04\"g\n\x0eRebalanceValue\x12\x0f\n\x07time_ms\x18\x01 \x01(\x12\x12\r\n\x05\x63\x61use\x18\x02 \x01(\t\x12\x35\n\x07members\x18\x03 \x03(\x0b\x32$.penstock.internal.v1.RebalanceShare\"J\n\x0eRebalanceShare\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x11\n\tclient_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\r\"2\n\tStagedKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x13\n\x0bproducer_id\x18\x02 \x01(\x03\"}\n\x0bStagedValue\x12\x16\n\x0eproducer_epoch\x18\x01 \x01(\x05\x12\x33\n\x07offsets\x18\x02 \x03(\x0b\x32\".penstock.internal.v1.StagedOffset\x12\r\n\x05\x65nded\x18\x03 \x01(\x08\x12\x12\n\nupdated_ms\x18\x04 \x01(\x12\"f\n\x0cStagedOffset\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x31\n\x06\x63ommit\x18\x03 \x01(\x0b\x32!.penstock.internal.v1.CommitValue\"\x1d\n\tOpaqueKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\"\xa1\x01\n\x0bOpaqueValue\x12\x12\n\ngeneration\x18\x01 \x01(\x04\x12\x15\n\rprotocol_type\x18\x02 \x01(\t\x12\x10\n\x08protocol\x18\x03 \x01(\t\x12\x0e\n\x06leader\x18\x04 \x01(\t\x12\x33\n\x07members\x18\x05 \x03(\x0b\x32\".penstock.internal.v1.OpaqueMember\x12\x10\n\x08saved_ms\x18\x06 \x01(\x12\"\xb7\x01\n\x0cOpaqueMember\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x13\n\x0binstance_id\x18\x02 \x01(\t\x12\x11\n\tclient_id\x18\x03 \x01(\t\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x1a\n\x12session_timeout_ms\x18\x05 \x01(\x04\x12\x1c\n\x14rebalance_timeout_ms\x18\x06 \x01(\x04\x12\x10\n\x08metadata\x18\x07 \x01(\x0c\x12\x12\n\nassignment\x18\x08 \x01(\x0c\"0\n\tMirrorKey\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\"T\n\x0bMirrorValue\x12\x30\n\x05state\x18\x01 \x01(\x0b\x32!.penstock.v1.MirrorPartitionState\x12\x13\n\x0breported_ms\x18\x02 \x01(\x12*`\n\x0c\x43ommitOrigin\x12\x1d\n\x19\x43OMMIT_ORIGIN_UNSPECIFIED\x10\x00\x12\x18\n\x14\x43OMMIT_ORIGIN_COPIED\x10\x01\x12\x17\n\x13\x43OMMIT_ORIGIN_FINAL\x10\x02\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"penstock/internal/v1/offsets.proto\x12\x14penstock.internal.v1\x1a penstock/v1/mirror_service.proto\"\x99\x02\n\nOffsetsKey\x12\x31\n\x06\x63ommit\x18\x01 \x01(\x0b\x32\x1f.penstock.internal.v1.CommitKeyH\x00\x12\x37\n\trebalance\x18\x02 \x01(\x0b\x32\".penstock.internal.v1.RebalanceKeyH\x00\x12\x31\n\x06staged\x18\x03 \x01(\x0b\x32\x1f.penstock.internal.v1.StagedKeyH\x00\x12\x31\n\x06opaque\x18\x04 \x01(\x0b\x32\x1f.penstock.internal.v1.OpaqueKeyH\x00\x12\x31\n\x06mirror\x18\x05 \x01(\x0b\x32\x1f.penstock.internal.v1.MirrorKeyH\x00\x42\x06\n\x04kind\"B\n\tCommitKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x11\n\tpartition\x18\x03 \x01(\r\"\xd1\x03\n\x0b\x43ommitValue\x12\x0e\n\x06offset\x18\x01 \x01(\x03\x12\x19\n\x0cleader_epoch\x18\x02 \x01(\x05H\x00\x88\x01\x01\x12\x10\n\x08metadata\x18\x03 \x01(\t\x12\x16\n\x0e\x63ommit_time_ms\x18\x04 \x01(\x12\x12\x11\n\tmember_id\x18\x05 \x01(\t\x12\x11\n\tclient_id\x18\x06 \x01(\t\x12\x12\n\ngeneration\x18\x07 \x01(\x04\x12\x10\n\x08sequence\x18\x08 \x01(\x04\x12\x32\n\x06origin\x18\t \x01(\x0e\x32\".penstock.internal.v1.CommitOrigin\x12\x32\n\x06\x66ormer\x18\n \x03(\x0b\x32\".penstock.internal.v1.FormerCommit\x12\x17\n\x0f\x66irst_commit_ms\x18\x0b \x01(\x12\x12\x1c\n\x0f\x66irst_member_id\x18\x0c \x01(\tH\x01\x88\x01\x01\x12\x14\n\x0crun_first_ms\x18\r \x01(\x12\x12\x13\n\x0brun_last_ms\x18\x0e \x01(\x12\x12\x18\n\x10reading_since_ms\x18\x0f \x01(\x12\x12\x18\n\x10tombstones_below\x18\x10 \x01(\x03\x42\x0f\n\r_leader_epochB\x12\n\x10_first_member_id\"1\n\x0c\x46ormerCommit\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"4\n\x0cRebalanceKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x12\n\ngeneration\x18\x02 \x01(\x04\"g\n\x0eRebalanceValue\x12\x0f\n\x07time_ms\x18\x01 \x01(\x12\x12\r\n\x05\x63\x61use\x18\x02 \x01(\t\x12\x35\n\x07members\x18\x03 \x03(\x0b\x32$.penstock.internal.v1.RebalanceShare\"J\n\x0eRebalanceShare\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x11\n\tclient_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\r\"2\n\tStagedKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x13\n\x0bproducer_id\x18\x02 \x01(\x03\"}\n\x0bStagedValue\x12\x16\n\x0eproducer_epoch\x18\x01 \x01(\x05\x12\x33\n\x07offsets\x18\x02 \x03(\x0b\x32\".penstock.internal.v1.StagedOffset\x12\r\n\x05\x65nded\x18\x03 \x01(\x08\x12\x12\n\nupdated_ms\x18\x04 \x01(\x12\"f\n\x0cStagedOffset\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x31\n\x06\x63ommit\x18\x03 \x01(\x0b\x32!.penstock.internal.v1.CommitValue\"\x1d\n\tOpaqueKey\x12\x10\n\x08group_id\x18\x01 \x01(\t\"\xa1\x01\n\x0bOpaqueValue\x12\x12\n\ngeneration\x18\x01 \x01(\x04\x12\x15\n\rprotocol_type\x18\x02 \x01(\t\x12\x10\n\x08protocol\x18\x03 \x01(\t\x12\x0e\n\x06leader\x18\x04 \x01(\t\x12\x33\n\x07members\x18\x05 \x03(\x0b\x32\".penstock.internal.v1.OpaqueMember\x12\x10\n\x08saved_ms\x18\x06 \x01(\x12\"\xb7\x01\n\x0cOpaqueMember\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x13\n\x0binstance_id\x18\x02 \x01(\t\x12\x11\n\tclient_id\x18\x03 \x01(\t\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x1a\n\x12session_timeout_ms\x18\x05 \x01(\x04\x12\x1c\n\x14rebalance_timeout_ms\x18\x06 \x01(\x04\x12\x10\n\x08metadata\x18\x07 \x01(\x0c\x12\x12\n\nassignment\x18\x08 \x01(\x0c\"0\n\tMirrorKey\x12\x10\n\x08topic_id\x18\x01 \x01(\x0c\x12\x11\n\tpartition\x18\x02 \x01(\r\"T\n\x0bMirrorValue\x12\x30\n\x05state\x18\x01 \x01(\x0b\x32!.penstock.v1.MirrorPartitionState\x12\x13\n\x0breported_ms\x18\x02 \x01(\x12*`\n\x0c\x43ommitOrigin\x12\x1d\n\x19\x43OMMIT_ORIGIN_UNSPECIFIED\x10\x00\x12\x18\n\x14\x43OMMIT_ORIGIN_COPIED\x10\x01\x12\x17\n\x13\x43OMMIT_ORIGIN_FINAL\x10\x02\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,36 +33,36 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'penstock.internal.v1.offset
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\030dev.penstock.internal.v1P\001Z/penstock.dev/go/penstock/internal/v1;internalv1'
-  _globals['_COMMITORIGIN']._serialized_start=1948
-  _globals['_COMMITORIGIN']._serialized_end=2044
+  _globals['_COMMITORIGIN']._serialized_start=2000
+  _globals['_COMMITORIGIN']._serialized_end=2096
   _globals['_OFFSETSKEY']._serialized_start=95
   _globals['_OFFSETSKEY']._serialized_end=376
   _globals['_COMMITKEY']._serialized_start=378
   _globals['_COMMITKEY']._serialized_end=444
   _globals['_COMMITVALUE']._serialized_start=447
-  _globals['_COMMITVALUE']._serialized_end=860
-  _globals['_FORMERCOMMIT']._serialized_start=862
-  _globals['_FORMERCOMMIT']._serialized_end=911
-  _globals['_REBALANCEKEY']._serialized_start=913
-  _globals['_REBALANCEKEY']._serialized_end=965
-  _globals['_REBALANCEVALUE']._serialized_start=967
-  _globals['_REBALANCEVALUE']._serialized_end=1070
-  _globals['_REBALANCESHARE']._serialized_start=1072
-  _globals['_REBALANCESHARE']._serialized_end=1146
-  _globals['_STAGEDKEY']._serialized_start=1148
-  _globals['_STAGEDKEY']._serialized_end=1198
-  _globals['_STAGEDVALUE']._serialized_start=1200
-  _globals['_STAGEDVALUE']._serialized_end=1325
-  _globals['_STAGEDOFFSET']._serialized_start=1327
-  _globals['_STAGEDOFFSET']._serialized_end=1429
-  _globals['_OPAQUEKEY']._serialized_start=1431
-  _globals['_OPAQUEKEY']._serialized_end=1460
-  _globals['_OPAQUEVALUE']._serialized_start=1463
-  _globals['_OPAQUEVALUE']._serialized_end=1624
-  _globals['_OPAQUEMEMBER']._serialized_start=1627
-  _globals['_OPAQUEMEMBER']._serialized_end=1810
-  _globals['_MIRRORKEY']._serialized_start=1812
-  _globals['_MIRRORKEY']._serialized_end=1860
-  _globals['_MIRRORVALUE']._serialized_start=1862
-  _globals['_MIRRORVALUE']._serialized_end=1946
+  _globals['_COMMITVALUE']._serialized_end=912
+  _globals['_FORMERCOMMIT']._serialized_start=914
+  _globals['_FORMERCOMMIT']._serialized_end=963
+  _globals['_REBALANCEKEY']._serialized_start=965
+  _globals['_REBALANCEKEY']._serialized_end=1017
+  _globals['_REBALANCEVALUE']._serialized_start=1019
+  _globals['_REBALANCEVALUE']._serialized_end=1122
+  _globals['_REBALANCESHARE']._serialized_start=1124
+  _globals['_REBALANCESHARE']._serialized_end=1198
+  _globals['_STAGEDKEY']._serialized_start=1200
+  _globals['_STAGEDKEY']._serialized_end=1250
+  _globals['_STAGEDVALUE']._serialized_start=1252
+  _globals['_STAGEDVALUE']._serialized_end=1377
+  _globals['_STAGEDOFFSET']._serialized_start=1379
+  _globals['_STAGEDOFFSET']._serialized_end=1481
+  _globals['_OPAQUEKEY']._serialized_start=1483
+  _globals['_OPAQUEKEY']._serialized_end=1512
+  _globals['_OPAQUEVALUE']._serialized_start=1515
+  _globals['_OPAQUEVALUE']._serialized_end=1676
+  _globals['_OPAQUEMEMBER']._serialized_start=1679
+  _globals['_OPAQUEMEMBER']._serialized_end=1862
+  _globals['_MIRRORKEY']._serialized_start=1864
+  _globals['_MIRRORKEY']._serialized_end=1912
+  _globals['_MIRRORVALUE']._serialized_start=1914
+  _globals['_MIRRORVALUE']._serialized_end=1998
 # @@protoc_insertion_point(module_scope)

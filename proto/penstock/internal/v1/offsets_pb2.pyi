@@ -136,6 +136,8 @@ class CommitValue(_message.Message):
     FIRST_MEMBER_ID_FIELD_NUMBER: _builtins.int
     RUN_FIRST_MS_FIELD_NUMBER: _builtins.int
     RUN_LAST_MS_FIELD_NUMBER: _builtins.int
+    READING_SINCE_MS_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """of the next record to read"""
     leader_epoch: _builtins.int
@@ -154,6 +156,9 @@ class CommitValue(_message.Message):
     run_first_ms: _builtins.int
     """Of a restored or copied offset: when the group's only run began and ended. 0: it had several, or that is not known."""
     run_last_ms: _builtins.int
+    reading_since_ms: _builtins.int
+    """In a compacted topic: as in v1.CommittedOffset. Older nodes drop both, and commit_time_ms then counts."""
+    tombstones_below: _builtins.int
     @_builtins.property
     def former(self) -> _containers.RepeatedCompositeFieldContainer[Global___FormerCommit]:
         """the latest first"""
@@ -175,10 +180,12 @@ class CommitValue(_message.Message):
         first_member_id: _builtins.str | None = ...,
         run_first_ms: _builtins.int = ...,
         run_last_ms: _builtins.int = ...,
+        reading_since_ms: _builtins.int = ...,
+        tombstones_below: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id", "_leader_epoch", b"_leader_epoch", "first_member_id", b"first_member_id", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id", "_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "first_commit_ms", b"first_commit_ms", "first_member_id", b"first_member_id", "former", b"former", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "run_first_ms", b"run_first_ms", "run_last_ms", b"run_last_ms", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id", "_leader_epoch", b"_leader_epoch", "client_id", b"client_id", "commit_time_ms", b"commit_time_ms", "first_commit_ms", b"first_commit_ms", "first_member_id", b"first_member_id", "former", b"former", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin", "reading_since_ms", b"reading_since_ms", "run_first_ms", b"run_first_ms", "run_last_ms", b"run_last_ms", "sequence", b"sequence", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__first_member_id: _TypeAlias = _typing.Literal["first_member_id"]  # noqa: Y015
     _WhichOneofArgType__first_member_id: _TypeAlias = _typing.Literal["_first_member_id", b"_first_member_id"]  # noqa: Y015

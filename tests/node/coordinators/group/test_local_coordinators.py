@@ -192,7 +192,7 @@ class Node:
         """The controller answers."""
         dependencies = GroupCoordinatorDependencies(
             image=lambda: self.image,
-            ends=LogEndOffsetCache(lambda _: 1_000, self._find),
+            ends=LogEndOffsetCache(lambda _: 1_000, self._find, lambda _: 0),
             wall=RetentionClock(lambda: self.now_ms, lambda: self.trusted),
             new_membership=self._new_membership,
             commit_timeout_ms=30_000,

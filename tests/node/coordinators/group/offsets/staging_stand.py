@@ -119,6 +119,9 @@ class Stand:
         del group_id
         return self.removed
 
+    def tombstones_below(self, partition: GroupPartition) -> int:
+        return 0
+
     def known(self, partition: GroupPartition) -> int:
         del partition
         return 1_000

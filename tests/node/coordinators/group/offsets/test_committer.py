@@ -99,6 +99,9 @@ class World:
 
     # ---- ends
 
+    def tombstones_below(self, partition: GroupPartition) -> int:
+        return 0
+
     def known(self, partition: GroupPartition) -> int:
         return self.ends.get(partition, 1_000)
 
