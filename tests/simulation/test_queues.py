@@ -11,7 +11,7 @@ from penstock.node.coordinators.queue.records import QueueLogTable
 from tests.mutation import Edit, caught
 from tests.simulation import queues
 from tests.simulation.queues import mutants, queueing
-from tests.simulation.queues.plan import FIRST_PAUSE_SEED, FIRST_RARE_SEED
+from tests.simulation.queues.plan import FIRST_ORDER_SEED, FIRST_PAUSE_SEED, FIRST_RARE_SEED
 
 pytestmark = pytest.mark.long
 
@@ -29,6 +29,7 @@ COMMON = (
 RARE = ("trims of the state", "waits for replicas", "retried jobs", "purged or vanished")
 OF_RARE_ACTIONS = ("split parcels", "drop of oversized", "retry of delayed", "open jobs beside gaps", "invalid delays")
 OF_RARE_ACTIONS += ("jobs from letters", "suspects that were given up")
+OF_ORDERS = ("held keys", "jobs that were done late", "keys that waited for a holder")
 OF_PAUSES = ("pauses", "leases that ended in a pause", "done")
 
 
@@ -47,6 +48,7 @@ def facts_of(worlds, seeds):
         pytest.param(range(14), COMMON, id="from 0"),
         pytest.param(range(FIRST_RARE_SEED + 3, FIRST_RARE_SEED + 13), OF_RARE_ACTIONS, id="with rare actions"),
         pytest.param(range(FIRST_PAUSE_SEED, FIRST_PAUSE_SEED + 5), OF_PAUSES, id="with pauses"),
+        pytest.param([FIRST_ORDER_SEED + 7, FIRST_ORDER_SEED + 23], OF_ORDERS, id="with failures and overruns"),
         pytest.param([5_396], ("letters",), id="a letter returns to its first topic"),
         pytest.param(
             range(14, 100), (*RARE, "resets", "cursors that went back"), id="from 14", marks=pytest.mark.nightly
