@@ -101,6 +101,17 @@ async def test_a_release_after_an_expiry_does_not_end_the_next_lease(kafka):
         await share.queue.until(done=1, open=0)
 
 
+async def test_a_late_accept_counts_only_for_a_member_that_has_had_the_job(kafka):
+    async with share_of(kafka, 1, lease=seconds(1)) as share:
+        member, other = share.member(), share.member("other")
+        assert acquired(other.fetch(most=0)) == {}
+        assert member.take(1) == {0: 1}
+        await share.queue.until(expired=1)
+        assert other.acknowledge((0, 0, [ACCEPT])) == ErrorCode.INVALID_RECORD_STATE
+        assert member.acknowledge((0, 0, [ACCEPT])) == 0
+        await share.queue.until(done=1, open=0)
+
+
 async def test_a_release_needs_the_session_that_has_sent_the_job_and_an_accept_does_not(kafka):
     async with share_of(kafka, 2) as share:
         assert share.member().take(2) == {0: 1, 1: 1}

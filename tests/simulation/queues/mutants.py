@@ -236,7 +236,7 @@ MUTANTS = [
         "51",
         "a queue that has become ordered opens jobs beside those whose keys it does not know",
         (QueuePartition, "set_unordered", "self.has_unordered = has_unordered", "pass"),
-        first_seed=7_007,
+        first_seed=7_020,
     ),
     _mutant(
         "wakes early",
@@ -351,7 +351,7 @@ MUTANTS = [
         "56",
         "a release without a lease number ends the member's present lease",
         (QueuePartition, "settle", "(not number or entry.has_expired)", "entry.has_expired"),
-        first_seed=93,
+        first_seed=110,
     ),
     _mutant(
         "released after an expiry",
