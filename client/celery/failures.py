@@ -13,7 +13,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, NamedTuple
 
-import celery
 from billiard.einfo import ExceptionInfo  # type: ignore[import-untyped]  # billiard has no types
 from celery import signals, states
 from celery.app.task import Context
@@ -36,8 +35,6 @@ MAX_DEATHS = 2
 """When so many workers have died with a letter, the next one does not decode its body, which has the callbacks."""
 MAX_ID = 155
 """The longest id of a task that Celery's database holds."""
-_FAILS_REJECTED_TASKS = celery.VERSION >= (5, 7)
-"""Whether Celery itself reports a task that raises `Reject(requeue=False)`."""
 
 
 def connect() -> None:
@@ -170,8 +167,7 @@ def _error_of(dead: DeadTask, letter: Letter) -> Exception | None:
         return error
     if dead.task is None:
         return NotRegistered(dead.request.task)  # type: ignore[no-any-return]  # Celery has no types
-    is_reported = dead.has_body and (_FAILS_REJECTED_TASKS or dead.task.acks_on_failure_or_timeout is False)
-    return None if is_reported else error
+    return None if dead.has_body else error  # Celery itself reports a task that it has read and rejected
 
 
 def _unless_final(dead: DeadTask, error: Exception) -> Exception | None:

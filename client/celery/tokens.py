@@ -1,8 +1,7 @@
 """Keeps the token in a broker's URL out of what Celery shows. It changes no connection, and no other broker's URL.
 
-Celery hides a URL's password only in some places. Before 5.7, it shows those of several URLs in `inspect stats`, and
-those of `broker_read_url` and `broker_write_url` in `inspect conf` and `celery report`. 5.7 shows that of Django's
-`CELERY_BROKER_URL` there.
+Celery hides a URL's password only in some places. It shows that of Django's `CELERY_BROKER_URL` in `inspect conf` and
+`celery report`.
 """
 
 import re
@@ -22,7 +21,6 @@ _hiding: set[Callable[..., Any]] = set()
 def adapt() -> None:
     """Adapt the parts of Celery that this process has loaded. Each new transport calls this."""
     _hide_in(sys.modules.get("celery.app.utils"), "filter_hidden_settings")
-    _hide_in(getattr(sys.modules.get("celery.worker.consumer"), "Connection", None), "info")
 
 
 def hide(value: Any) -> Any:

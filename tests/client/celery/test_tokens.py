@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from celery import Celery
+from celery.app import utils
 from celery.worker.consumer import Connection as ConnectionStep
 from kombu import Connection
 
@@ -61,6 +62,6 @@ def test_only_tokens_are_hidden() -> None:
 
 def test_celery_is_adapted_once() -> None:
     tokens.adapt()
-    adapted = ConnectionStep.info
+    adapted = utils.filter_hidden_settings
     tokens.adapt()
-    assert ConnectionStep.info is adapted
+    assert utils.filter_hidden_settings is adapted
