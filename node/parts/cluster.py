@@ -12,6 +12,7 @@ from penstock.node.cluster.peers import FOR_RECORDS, PeerChannelPool, PeerEndpoi
 from penstock.node.cluster.session.out_of_service import OutOfServiceDetector
 from penstock.node.cluster.vitals.conditions import HealthCondition, of_metadata
 from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
+from penstock.node.coordinators.group.offsets.usage import IDLE_MS
 from penstock.node.partitions.replicas import TICK_MS
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.subsystem import ServiceRegistry, Subsystem, Ticks, close_all
@@ -107,7 +108,7 @@ class ClusterSubsystem(Subsystem):
 
     def counts(self) -> Iterable[Count]:
         """See Subsystem."""
-        return of_metadata(self.view.image) if self.reports_for_all() else ()
+        return of_metadata(self.view.image, self._node.wall.now_ms() - IDLE_MS) if self.reports_for_all() else ()
 
     async def close(self) -> None:
         """See Subsystem."""

@@ -6,6 +6,7 @@ Contains no other logic.
 from collections.abc import Iterable, Sequence
 
 from penstock.internal.v1 import controller_pb2, metadata_pb2
+from penstock.node.cluster.multiplexer import MultiplexClient
 from penstock.node.cluster.vitals.conditions import HealthCondition, of_groups
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
@@ -32,6 +33,7 @@ from penstock.node.parts.subsystem import (
     Ticks,
 )
 from penstock.node.process.scheduling import LoopWorkBudget
+from penstock.node.requests import group_room
 from penstock.node.requests.copied_batches import CopiedBatchWriter
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, LocalOffsetLookup
 from penstock.node.services.coordination.group_lag import TierTimeCache
@@ -86,6 +88,10 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
             differences=self._differences,
         )
         self.coordinators = LocalGroupCoordinators(records.coordinator_host, coordinator_dependencies)
+        self._peers = MultiplexClient()
+        self._room = group_room.GroupRoomRequester(
+            node_id, self._view, self.coordinators.room, self._forwarder, self._peers, node.spawn
+        )
         self.lag_figures = GroupLagFigures(
             lambda: self._view.image, self.coordinators, self.leaders, self.tier_times, self._pace
         )
@@ -100,6 +106,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
             lambda: self._view.image,
             self._propose,
             self._locator.is_serving,
+            want_room=self._room.want,
             catalog_cache=self._catalogs,
             pauses=self._pauses,
             differences=self._differences,
@@ -136,6 +143,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         groups = self.service(reader).handler()
         services.client.add_generic_rpc_handlers((groups, self.mirror_service(reader).handler()))
         services.relayed.append(groups)
+        services.multiplexed[group_room.METHOD] = self._room.answer
         forwarded = GroupService(
             self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders, self.tier_times
         )
@@ -144,7 +152,11 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
 
     def ticks(self) -> Ticks:
         """See Subsystem."""
-        return {"watch the groups": self.coordinators.tick, "watch the mirrors' health": self.mirror_health.tick}
+        return {
+            "watch the groups": self.coordinators.tick,
+            "watch the mirrors' health": self.mirror_health.tick,
+            "make room for new groups": self._room.tick,
+        }
 
     def conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""
@@ -152,11 +164,12 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
 
     def costly_conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""
-        return self.coordinators.room.conditions(self._config.node_id)
+        return [*self.coordinators.room.conditions(self._config.node_id), *self._room.conditions()]
 
     async def close(self) -> None:
         """See Subsystem."""
         self.coordinators.close()
+        self._peers.close()
 
     def mirror_service(self, reader: MetadataReader, *, forwards: bool = True) -> MirrorService:
         """Return the service for mirrors, whose offsets and states these coordinators keep."""

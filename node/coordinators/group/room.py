@@ -1,16 +1,18 @@
-"""Removes groups to make room, while the cluster or a prefix is near its limit of groups (ADRs 21, 49).
+"""Removes this node's idle groups to make room in the cluster's limit of groups, or a prefix's quota (ADRs 21, 49).
 
-Each node chooses among the groups that it coordinates, and removes only its share of the excess. `choose_removals` is
-pure. The rest runs on the loop thread. Rule numbers refer to docs/internals/replication-rules.md.
+Groups without offsets go while a limit is near. A group with offsets goes only for a new one that the limit has
+refused, when that group's coordinator asks (`node/requests/group_room.py`). The functions are pure, and the class runs
+on the loop thread. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import batched
 from typing import NamedTuple
 
+from penstock.internal.v1.group_room_pb2 import GroupRoomRequest, GroupRoomResponse, IdleGroup
 from penstock.node.cluster.vitals.conditions import HealthCondition, of_removed_groups
 from penstock.node.coordinators.group.coordinator import (
     EXPIRING_GROUPS,
@@ -24,41 +26,52 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.count_limits import excess
 from penstock.protocol.limits import MAX_GROUPS
 from penstock.protocol.prefix_quotas import QuotaKey, prefix_of
-from penstock.raft.metadata.image import OFFSETS_TOPIC, MetadataImage
+from penstock.raft.metadata.image import OFFSETS_TOPIC, MetadataImage, offsets_index
 from penstock.raft.metadata.prefix_usage import limited_prefixes
 
 LOG = logging.getLogger("penstock.node.coordinators.group.room")
 CHECK_MS = 30_000
-FULL_CHECK_MS = 500
-"""At a limit, a round also begins this soon after groups have come or gone. New groups wait for it."""
 REPORTED_MS = DAY_MS
 """For how long health tells of a removal."""
 CLUSTER = ""
 """The cluster's limit is treated as that of the prefix with which all names begin."""
 
 
-class Removal(NamedTuple):
-    """A group that makes room, and the prefix for which it does."""
+class Shortage(NamedTuple):
+    """How many groups of a prefix must go, so that one of its refused groups fits, and so that all do."""
 
-    group_id: str
-    prefix: str
+    for_one: int
+    for_all: int
 
 
-def excesses(image: MetadataImage) -> dict[str, int]:
-    """Return how many groups should go, for each prefix that is near its limit. CLUSTER comes last."""
+def _counts(image: MetadataImage) -> dict[str, tuple[int, int]]:
+    """Return the groups and the limit of each prefix that has one. CLUSTER comes last."""
     prefixes = limited_prefixes(image, QuotaKey.GROUPS)
     used = Counter(prefix_of(name, prefixes) for name in (image.groups if prefixes else ()))
-    found = {one: excess(used[one], image.prefix_quotas[one].limits[QuotaKey.GROUPS]) for one in prefixes}
-    found[CLUSTER] = excess(len(image.groups), MAX_GROUPS)
-    return {prefix: count for prefix, count in found.items() if count}
+    found = {one: (used[one], image.prefix_quotas[one].limits[QuotaKey.GROUPS]) for one in prefixes}
+    return found | {CLUSTER: (len(image.groups), MAX_GROUPS)}
 
 
-def is_at_limit(image: MetadataImage) -> bool:
-    """Return whether the cluster or a prefix has no room for another group."""
-    prefixes = limited_prefixes(image, QuotaKey.GROUPS)
-    used = Counter(prefix_of(name, prefixes) for name in (image.groups if prefixes else ()))
-    is_full = any(used[one] >= image.prefix_quotas[one].limits[QuotaKey.GROUPS] for one in prefixes)
-    return is_full or len(image.groups) >= MAX_GROUPS
+def crowded_prefixes(image: MetadataImage) -> tuple[str, ...]:
+    """Return the prefixes that are near their limits."""
+    return tuple(prefix for prefix, (used, most) in _counts(image).items() if excess(used, most))
+
+
+def shortages(image: MetadataImage, refused: Mapping[str, bool]) -> dict[str, Shortage]:
+    """Return the prefixes that lack room for these new groups. `refused` says whether each is exempt from quotas.
+
+    A group that its own quota refuses costs the neighbours nothing: room in its prefix is room in the cluster too.
+    """
+    counts, waiting = _counts(image), Counter[str]()
+    full = sorted(prefix for prefix, (used, most) in counts.items() if prefix != CLUSTER and used >= most)
+    for name, is_exempt in refused.items():
+        if name not in image.groups:
+            waiting[(None if is_exempt else prefix_of(name, full)) or CLUSTER] += 1
+    return {
+        prefix: Shortage(used - most + 1, used - most + waiting[prefix])
+        for prefix, (used, most) in counts.items()
+        if waiting[prefix] and used >= most
+    }
 
 
 def may_remove(usage: GroupUsage, now_ms: int, retention_ms: int) -> bool:
@@ -68,17 +81,15 @@ def may_remove(usage: GroupUsage, now_ms: int, retention_ms: int) -> bool:
     return usage.runs is Runs.ONE and usage.is_abandoned(now_ms) and usage.last_ms + retention_ms <= now_ms
 
 
-def choose_removals(removable: Mapping[str, GroupUsage], wanted: Mapping[str, int]) -> list[Removal]:
-    """Choose all groups without offsets, and then those that were idle longest, until each prefix has its number."""
-    ordered = sorted(removable, key=lambda name: (removable[name].has_offsets, removable[name].last_ms, name))
-    chosen: dict[str, str] = {}
-    for prefix, count in wanted.items():
-        names = [name for name in ordered if name.startswith(prefix)]
-        missing = count - sum(name in chosen for name in names)
-        for place, name in enumerate([name for name in names if name not in chosen]):
-            if place < missing or not removable[name].has_offsets:
-                chosen[name] = prefix
-    return [Removal(name, chosen[name]) for name in ordered if name in chosen]
+def _in_order(groups: Iterable[IdleGroup]) -> list[IdleGroup]:
+    return sorted(groups, key=lambda group: (group.has_offsets, group.last_used_ms, group.group_id))
+
+
+def choose_removals(removable: Collection[IdleGroup], shortage: Shortage) -> list[str]:
+    """Choose groups without offsets, and then those that were idle longest. None if no new group would fit even so."""
+    if len(removable) < shortage.for_one:
+        return []
+    return [group.group_id for group in _in_order(removable)[: shortage.for_all]]
 
 
 class _Report(NamedTuple):
@@ -86,7 +97,8 @@ class _Report(NamedTuple):
 
     at_ms: int
     groups: int
-    example: Removal
+    last: str
+    prefix: str
 
 
 class GroupRoomMaker:
@@ -97,75 +109,90 @@ class GroupRoomMaker:
     ) -> None:
         self._coordinators = coordinators
         self._dependencies = dependencies
-        self._check_ms = self._full_check_ms = 0
-        self._seen: object = None
-        """The groups, quotas and coordinators at the last check for a limit that is reached."""
+        self._check_ms = 0
         self._round: asyncio.Task[None] | None = None
         self._reports: deque[_Report] = deque()
+        self._removing: set[str] = set()
+        """The groups whose removal is under way. Several nodes may have chosen the same one."""
 
     def tick(self, now_ms: int) -> None:
         """Called every few hundred ms. `now_ms`: monotonic time."""
         while self._reports and self._reports[0].at_ms + REPORTED_MS <= now_ms:
             self._reports.popleft()
-        if (self._round is None or self._round.done()) and (now_ms >= self._check_ms or self._has_filled(now_ms)):
+        if (self._round is None or self._round.done()) and now_ms >= self._check_ms:
             self._check_ms = now_ms + CHECK_MS
-            self._round = asyncio.get_running_loop().create_task(self._make_room())
-
-    def _has_filled(self, now_ms: int) -> bool:
-        """Return whether a limit is reached, and a round may find more than the last. Every node sees that itself."""
-        if now_ms < self._full_check_ms:
-            return False
-        self._full_check_ms, image = now_ms + FULL_CHECK_MS, self._dependencies.image()
-        active = [one.index for one in self._coordinators() if one.state is CoordinatorState.ACTIVE]
-        former, self._seen = self._seen, (list(image.groups), image.prefix_quotas, active)
-        return self._seen != former and is_at_limit(image)
+            self._round = asyncio.get_running_loop().create_task(self._remove_empty())
 
     def conditions(self, node_id: int) -> Iterator[HealthCondition]:
         """Yield a warning if groups were removed with their offsets lately."""
         if self._reports:
-            count, (group_id, prefix) = sum(report.groups for report in self._reports), self._reports[-1].example
-            yield from of_removed_groups(node_id, count, group_id, _limit(prefix))
+            count, latest = sum(report.groups for report in self._reports), self._reports[-1]
+            yield from of_removed_groups(node_id, count, latest.last, _limit(latest.prefix))
 
     def close(self) -> None:
         """The node stops."""
         if self._round is not None:
             self._round.cancel()
 
-    async def _make_room(self) -> None:
-        """Remove groups, unless the clock is not trusted (rule 30)."""
-        image, now_ms = self._dependencies.image(), self._dependencies.wall.trusted_ms()
-        coordinators = [one for one in self._coordinators() if one.state is CoordinatorState.ACTIVE]
-        if now_ms is None or not coordinators or not (crowded := excesses(image)):
-            return
-        is_removable = partial(may_remove, now_ms=now_ms, retention_ms=self._dependencies.retention_ms)
-        removable, owners, prefixes = {}, {}, tuple(crowded)
-        for coordinator in coordinators:
+    async def answer(self, request: GroupRoomRequest) -> GroupRoomResponse:
+        """Name the groups that would go first for a new one, or remove those that the asking node has chosen."""
+        if not request.remove:
+            return GroupRoomResponse(groups=_in_order(await self._removable((request.prefix,)))[: request.count])
+        await self._remove(request.remove, lambda _: True, request.prefix)
+        return GroupRoomResponse(metadata_version=self._dependencies.image().version)
+
+    async def _remove_empty(self) -> None:
+        """Remove the groups without offsets of the prefixes that are near their limits."""
+        if crowded := crowded_prefixes(self._dependencies.image()):
+            empty = [group.group_id for group in _in_order(await self._removable(crowded)) if not group.has_offsets]
+            await self._remove(empty, lambda usage: not usage.has_offsets)
+
+    def _may_remove(self, usage: GroupUsage) -> bool:
+        """Nothing goes while the clock is not trusted (rule 30)."""
+        now_ms = self._dependencies.wall.trusted_ms()
+        return now_ms is not None and may_remove(usage, now_ms, self._dependencies.retention_ms)
+
+    def _active(self) -> list[GroupCoordinator]:
+        return [one for one in self._coordinators() if one.state is CoordinatorState.ACTIVE]
+
+    async def _removable(self, prefixes: tuple[str, ...]) -> list[IdleGroup]:
+        image, found = self._dependencies.image(), []
+        for coordinator in self._active():
             for name in [one.group_id for one in image.groups_of(coordinator.index) if not one.members]:
                 if name.startswith(prefixes):
                     await self._dependencies.pace.admit(MEMBER_ITEMS + coordinator.offset_count(name))
                     usage = coordinator.usage(name)
                     # A mirror would bring its copy back at once.
-                    if usage is not None and is_removable(usage) and not coordinator.is_being_copied(name):
-                        removable[name], owners[name] = usage, coordinator
-        partitions = len(image.topics[image.topic_ids[OFFSETS_TOPIC]].partitions)
-        shares = {prefix: -(-count * len(coordinators) // partitions) for prefix, count in crowded.items()}
-        removals = choose_removals(removable, shares)
-        for first in range(0, len(removals), EXPIRING_GROUPS):
-            crowded = excesses(self._dependencies.image())
-            batch = [one for one in removals[first : first + EXPIRING_GROUPS] if one.prefix in crowded]
-            are_gone = await asyncio.gather(*(owners[name].delete_if(name, is_removable) for name, _ in batch))
-            gone = [one for one, is_gone in zip(batch, are_gone, strict=True) if is_gone]
-            self._report([one for one in gone if removable[one.group_id].has_offsets])
+                    if usage is not None and self._may_remove(usage) and not coordinator.is_being_copied(name):
+                        found.append(
+                            IdleGroup(group_id=name, has_offsets=usage.has_offsets, last_used_ms=usage.last_ms)
+                        )
+        return found
 
-    def _report(self, removals: Sequence[Removal]) -> None:
-        for prefix in sorted({one.prefix for one in removals}):
-            names = ", ".join(repr(one.group_id) for one in removals if one.prefix == prefix)
-            text = (
-                "%s is near, so groups that were used once and then idle for 7 days are removed with their offsets: %s"
-            )
-            LOG.warning(text, _limit(prefix), names)
-        if removals:
-            self._reports.append(_Report(monotonic_ms(), len(removals), removals[-1]))
+    async def _remove(self, names: Sequence[str], may_go: Callable[[GroupUsage], bool], prefix: str = CLUSTER) -> None:
+        """Remove those of these groups that still may go, and report the ones with offsets for `prefix`."""
+        for batch in batched(names, EXPIRING_GROUPS, strict=False):
+            usages = await asyncio.gather(*(self._remove_one(name, may_go) for name in batch))
+            self._report([name for name, was in zip(batch, usages, strict=True) if was and was.has_offsets], prefix)
+
+    async def _remove_one(self, name: str, may_go: Callable[[GroupUsage], bool]) -> GroupUsage | None:
+        """Return how the group was used if it is, or may be, removed."""
+        image = self._dependencies.image()
+        index = offsets_index(name, len(image.topics[image.topic_ids[OFFSETS_TOPIC]].partitions))
+        owner = next((one for one in self._active() if one.index == index), None)
+        if owner is None or name in self._removing or (usage := owner.usage(name)) is None:
+            return None
+        self._removing.add(name)
+        try:
+            return usage if await owner.delete_if(name, lambda now: may_go(now) and self._may_remove(now)) else None
+        finally:
+            self._removing.remove(name)
+
+    def _report(self, names: Sequence[str], prefix: str) -> None:
+        if names:
+            text = "%s is reached, so groups that were used once and then idle for 7 days go with their offsets: %s"
+            LOG.warning(text, _limit(prefix), ", ".join(map(repr, names)))
+            self._reports.append(_Report(monotonic_ms(), len(names), names[-1], prefix))
 
 
 def _limit(prefix: str) -> str:

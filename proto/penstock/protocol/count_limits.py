@@ -117,6 +117,8 @@ class Count(NamedTuple):
     most: int
     holder: str = "the cluster"
     """Whose count it is, such as "group 'billing'"."""
+    may_make_room: bool = False
+    """Old entries may go when a new one comes, so reaching the limit need not stop a program."""
 
     def reaches(self, percent: int) -> bool:
         """Whether this share of the limit is used."""

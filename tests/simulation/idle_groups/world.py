@@ -1,6 +1,6 @@
 """A cluster in which programs run once or repeatedly, with days between. Real nodes and real consumers.
 
-The seed says which limit is near, if any, how many coordinators there are, and which node fails or has a wrong clock.
+The seed says which limit is met, if any, how many coordinators there are, and which node fails or has a wrong clock.
 Days pass while all nodes are down, so each judgement comes from what was stored. The oracle knows only what the
 programs did.
 """
@@ -12,19 +12,22 @@ from unittest import mock
 
 from penstock.client import Consumer
 from penstock.node.coordinators.group import coordinator, room
+from penstock.node.requests import group_room
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import offsets_index
+from penstock.raft.metadata import apply_groups
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1 import quota_service_pb2, topic_service_pb2
 from tests.simulation.finishing import TOPIC, ScriptedWorld
 from tests.violation import Violation
 
 DAY_S = 86_400
-TEAM, QUOTA, LIMIT = "ads.", 15, 26
-"""The team has 14 groups at most, and the cluster 22."""
+TEAM, QUOTA, LIMIT = "ads.", 14, 22
+"""The programs come to fill both."""
 NEAR = (None, TEAM, "")
-"""By seed: no limit is near, the team's quota, or the cluster's limit."""
+"""By seed: no limit is reached, the team's quota, or the cluster's limit."""
 CHECK_MS, SETTLE_S = 300, 2.0
+NEWCOMERS = 4
 
 
 @dataclass
@@ -152,33 +155,54 @@ class Course:
         return is_near and program.runs == 1 and self.day - program.last_day >= 7
 
     async def judge(self):
+        """No group goes by itself, even at a limit. Then new ones come, for which the idlest make room."""
         await asyncio.gather(*map(self.stored, self.programs))  # all coordinators serve
         await asyncio.sleep(SETTLE_S)
-        found = dict(zip(self.programs, await asyncio.gather(*map(self.stored, self.programs)), strict=True))
-        gone = [name for name, offsets in found.items() if offsets != [self.programs[name].offset]]
-        if lost := [name for name in gone if found[name] or not self.may_go(name)]:
+        if lost := await self.gone():
+            raise Violation(f"OffsetsStay: on day {self.day}, {lost} have lost their offsets with no new group")
+        if len(self.programs) < LIMIT:
+            return
+        removable = list(filter(self.may_go, self.programs))
+        admitted = sum(await asyncio.gather(*(self.arrive(f"ads.new-{self.day}-{at}") for at in range(NEWCOMERS))))
+        await asyncio.sleep(SETTLE_S)
+        gone = await self.gone()
+        if lost := [name for name in gone if name not in removable]:
             raise Violation(f"OffsetsStay: on day {self.day}, {lost} have lost their offsets")
-        if self.near is not None:
-            self.judge_room(gone)
+        self.judge_room(removable, gone, admitted)
         machines = self.world.machines.values()
         warnings = [one for machine in machines for one in machine.broker.parts.groups.costly_conditions()]
-        if (reported := sum(int(one.details["count"]) for one in warnings)) != len(gone):
+        if self.near == "" and not admitted and not any(one.reason == "LIMIT_REACHED" for one in warnings):
+            raise Violation(f"RefusalsAreReported: on day {self.day}, health does not tell that groups were refused")
+        removals = (one for one in warnings if one.reason == "GROUPS_REMOVED")
+        if (reported := sum(int(one.details["count"]) for one in removals)) != len(gone):
             raise Violation(f"RemovalsAreReported: {len(gone)} groups are gone, and health tells of {reported}")
         for name in gone:
             del self.programs[name]
 
-    def judge_room(self, gone):
-        left = [name for name in self.programs if name.startswith(self.near) and name not in gone]
-        spared, mark = list(filter(self.may_go, left)), (QUOTA if self.near else LIMIT) * 7 // 10
-        if spared and len(left) > mark:
-            raise Violation(f"RoomIsMade: on day {self.day}, {len(left)} groups are left, with {spared}")
-        partitions = self.s.topic("__offsets").partitions
-        if gone and len(left) <= mark - len(partitions):  # each coordinator's node rounds its share up
-            raise Violation(f"OnlyTheExcess: {len(left)} groups are left")
+    async def gone(self):
+        found = zip(self.programs, await asyncio.gather(*map(self.stored, self.programs)), strict=True)
+        return [name for name, offsets in found if offsets != [self.programs[name].offset]]
+
+    async def arrive(self, name):
+        """Commit for a new group, and return whether there was room for it."""
+        offsets = [{"topic_id": self.s.topic(TOPIC).topic_id, "offset": 1}]
+        try:
+            await self.s.caller.call(pb.CommitOffsetsRequest(group_id=name, offsets=offsets), 20.0)
+        except PenstockError as error:
+            if error.reason is not Reason.GROUP_FULL:
+                raise
+            return False
+        self.note_run(name).offset = 1
+        return True
+
+    def judge_room(self, removable, gone, admitted):
+        if admitted < (NEWCOMERS if self.near is None else min(NEWCOMERS, len(removable))):
+            raise Violation(f"RoomIsMade: on day {self.day}, {admitted} new groups have come beside {removable}")
+        if len(gone) > admitted:
+            raise Violation(f"OnlyTheExcess: {gone} are gone for {admitted} new groups")
         for name in gone:
-            place, last_day = offsets_index(name, len(partitions)), self.programs[name].last_day
-            beside = [other for other in spared if offsets_index(other, len(partitions)) == place]
-            if older := [other for other in beside if self.programs[other].last_day < last_day]:
+            spared = (other for other in removable if other not in gone)
+            if older := [other for other in spared if self.programs[other].last_day < self.programs[name].last_day]:
                 raise Violation(f"OldestFirst: {name} is gone before {older}")
 
 
@@ -188,14 +212,15 @@ def failure_of(seed):
         stack.enter_context(mock.patch.object(room, "CHECK_MS", CHECK_MS))
         stack.enter_context(mock.patch.object(coordinator, "EXPIRY_MAX_MS", CHECK_MS))
         if NEAR[seed % len(NEAR)] == "":
-            stack.enter_context(mock.patch.object(room, "MAX_GROUPS", LIMIT))
+            for module in room, group_room, apply_groups:
+                stack.enter_context(mock.patch.object(module, "MAX_GROUPS", LIMIT))
         world = ScriptedWorld(lambda script: Course(script, seed).run())
         world.options = replace(world.options, offsets_partitions=1 + seed // len(NEAR) % 4)
         return world.run().failure
 
 
 async def burst(script):
-    """More new groups come between two regular rounds than the first of them has made room for."""
+    """Members of many new groups come at once, and all wait for the room of idle ones."""
     course = Course(script, NEAR.index(TEAM))
     await script.create(records=50)
     await script.caller.insist(quota_service_pb2.AlterPrefixQuotaRequest(prefix=TEAM, put={"groups": 10}))

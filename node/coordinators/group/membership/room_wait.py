@@ -1,4 +1,4 @@
-"""Lets a new group wait at a limit while the nodes may remove idle groups for it (see `room`). Pure.
+"""Lets a new group wait at a limit while the nodes are asked to remove idle groups for it (see `room`). Pure.
 
 Only a group's own coordinator knows whether it may go. So the wait is short, and begins if the metadata shows any group
 that has been idle long enough. Clients see only a slower answer: Kafka's would not retry a refusal.

@@ -111,7 +111,10 @@ class GroupChangeSender:
     def _waits_for_room(self, change: metadata_pb2.GroupChange, result: Result) -> bool:
         node = self._dependencies
         is_new = not change.group_epoch
-        return is_new and self._room_wait.goes_on(change.group_id, result, node.image(), node.now_ms(), node.wall_ms())
+        waits = is_new and self._room_wait.goes_on(change.group_id, result, node.image(), node.now_ms(), node.wall_ms())
+        if waits:
+            node.want_room(change.group_id, change.is_exempt_from_quota)
+        return waits
 
     def schedule(self, group_id: str) -> None:
         """Ask this group's core for a change soon."""

@@ -7,12 +7,13 @@ from pathlib import Path
 import pytest
 
 from penstock.node.cluster.clock_trust import SETTLE_MS, ClockSkewDetector
-from penstock.node.cluster.vitals.conditions import of_certificates, of_clock, of_segments
+from penstock.node.cluster.vitals.conditions import of_certificates, of_clock, of_count, of_metadata, of_segments
 from penstock.node.cluster.vitals.shell import FILES_INTERVAL_MS, HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
 from penstock.node.network.tls.credentials import CertificateStatus, CertificateValidity
 from penstock.node.process.usage import open_files
 from penstock.protocol.count_limits import Count, CountLimit
+from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 from penstock.storage.durations import SlowCommitStats
 
 NOW = dt.datetime(2030, 5, 1, tzinfo=dt.UTC)
@@ -108,3 +109,10 @@ def test_a_count_warns_from_80_percent_on_and_is_logged_once(caplog: pytest.LogC
         "LIMIT_NEAR: the cluster has 80 of at most 100 users",
         "LIMIT_REACHED: the cluster has 100 of at most 100 groups",
     ]
+
+
+@pytest.mark.parametrize(("emptied_ms", "reason"), [(5, "LIMIT_NEAR"), (6, "LIMIT_REACHED")])
+def test_the_limit_of_groups_is_no_problem_while_an_idle_one_may_make_room(monkeypatch, emptied_ms, reason) -> None:
+    monkeypatch.setattr("penstock.protocol.limits.MAX_GROUPS", 1)
+    image = MetadataImage(groups={"g": ConsumerGroupMetadata("g", 1, 2, emptied_ms=emptied_ms)})
+    assert [one.reason for one in of_count(next(of_metadata(image, idle_since_ms=5)), "")] == [reason]

@@ -11,6 +11,7 @@ from typing import cast
 import pytest
 
 from penstock.internal.v1 import metadata_pb2
+from penstock.internal.v1.group_room_pb2 import GroupRoomRequest
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.coordinators.group.membership.dependencies import MembershipDependencies
@@ -707,14 +708,14 @@ async def test_a_group_that_makes_room_with_its_offsets_is_reported(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The group that commits between the choice and its removal stays, and is not reported."""
-    monkeypatch.setattr("penstock.node.coordinators.group.room.MAX_GROUPS", 1)
     monkeypatch.setattr("penstock.node.coordinators.group.room.EXPIRING_GROUPS", 1)
     once = OffsetCommitValue(4, commit_time_ms=WALL_MS, first_commit_ms=WALL_MS)
     node.partition.holds(*(OffsetCommitRecord(group, PARTITION, once) for group in "agz"))
     coordinator = await leading(node, image_of(groups="agz"))
     node.now_ms = WALL_MS + 7 * 86_400_000
     room = node.coordinators.room
-    room.tick(0)
+    found = await room.answer(GroupRoomRequest(count=5))
+    removal = asyncio.create_task(room.answer(GroupRoomRequest(remove=[one.group_id for one in found.groups])))
     await until(lambda: node.proposed)
     await coordinator.commit_outside_stream(committing(9))
     node.show(image_of(groups="gz"))
@@ -722,12 +723,12 @@ async def test_a_group_that_makes_room_with_its_offsets_is_reported(
     await until(lambda: len(node.proposed) > 1)
     assert [change.group_id for change in node.proposed] == ["a", "z"]
     node.show(image_of(groups="g"))
-    await until(lambda: len(caplog.messages) == 2)
+    await removal
     assert [line.rpartition(": ")[2] for line in caplog.messages] == ["'a'", "'z'"]
     (warning,) = room.conditions(1)
     assert warning.reason == "GROUPS_REMOVED"
     assert "2 group(s)" in warning.message
-    assert "last 'z', because the cluster's limit of groups was near" in warning.message
+    assert "last 'z', because the cluster's limit of groups had no room" in warning.message
     room.tick(monotonic_ms() + 86_400_000)
     assert not list(room.conditions(1))
 

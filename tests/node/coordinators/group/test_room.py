@@ -1,7 +1,12 @@
-"""Which groups make room near a limit."""
+"""Which groups make room for a new one."""
 
+from types import SimpleNamespace
+
+from penstock.internal.v1.group_room_pb2 import IdleGroup
+from penstock.node.coordinators.group import room
 from penstock.node.coordinators.group.offsets.usage import DAY_MS, GroupUsage, Runs
-from penstock.node.coordinators.group.room import CLUSTER, choose_removals, may_remove
+from penstock.node.coordinators.group.room import CLUSTER, Shortage, choose_removals, may_remove, shortages
+from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 
 
 def idle_since(last_ms, runs=Runs.ONE, has_offsets=True):
@@ -18,13 +23,27 @@ def test_the_operators_retention_is_kept_near_a_limit_too():
 
 
 def test_groups_without_offsets_go_first_and_then_the_oldest():
-    empty = idle_since(9, has_offsets=False)
-    groups = {"new": idle_since(3), "old": idle_since(1), "x": empty, "y": empty}
-    assert [name for name, _ in choose_removals(groups, {CLUSTER: 1})] == ["x", "y"]
-    assert [name for name, _ in choose_removals(groups, {CLUSTER: 3})] == ["x", "y", "old"]
+    times = {"new": 3, "old": 1, "x": 9}
+    groups = [IdleGroup(group_id=name, has_offsets=name != "x", last_used_ms=ms) for name, ms in times.items()]
+    assert choose_removals(groups, Shortage(1, 1)) == ["x"]
+    assert choose_removals(groups, Shortage(1, 2)) == ["x", "old"]
+    assert choose_removals(groups, Shortage(4, 4)) == []  # a lowered quota would refuse the new group all the same
 
 
-def test_what_goes_for_a_quota_makes_room_in_the_cluster_too():
-    groups = {"ads.a": idle_since(5), "ads.b": idle_since(6), "shop.a": idle_since(1), "shop.b": idle_since(2)}
-    assert choose_removals(groups, {"ads.": 1, CLUSTER: 1}) == [("ads.a", "ads.")]
-    assert choose_removals(groups, {"ads.": 1, CLUSTER: 2}) == [("shop.a", CLUSTER), ("ads.a", "ads.")]
+def image_with(*names, quota):
+    groups = {name: ConsumerGroupMetadata(name, 1, 2) for name in names}
+    return MetadataImage(groups=groups, prefix_quotas={"ads.": SimpleNamespace(limits={"groups": quota})})
+
+
+def test_room_lacks_only_for_a_new_group_at_a_limit():
+    assert shortages(image_with("ads.a", "ads.b", quota=3), {"ads.c": False}) == {}
+    full = image_with("ads.a", "ads.b", quota=2)
+    assert shortages(full, {}) == shortages(full, {"ads.b": False, "shop.a": False, "ads.copy": True}) == {}
+    assert shortages(full, {"ads.c": False, "ads.d": False}) == {"ads.": (1, 2)}
+
+
+def test_a_group_that_its_own_quota_refuses_costs_no_neighbour_its_group(monkeypatch):
+    monkeypatch.setattr(room, "MAX_GROUPS", 2)
+    image = image_with("ads.a", "shop.a", quota=1)
+    assert shortages(image, {"ads.b": False}) == {"ads.": (1, 1)}
+    assert shortages(image, {"shop.b": False}) == {CLUSTER: (1, 1)}
