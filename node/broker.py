@@ -178,7 +178,7 @@ class Broker:
             TransactionSubsystem(node, cluster, records, groups, calls, prefix_quotas.ids)
         )
         queues = add(QueueSubsystem(node, cluster, membership, access, records, groups.leaders))
-        finished = add(FinishedRecordSubsystem(node, cluster, records, queues))
+        finished = add(FinishedRecordSubsystem(node, cluster, partitions, records, queues))
         keys = add(KeySubsystem(node, cluster, membership, access, partitions, records, transactions))
         holds: TombstoneHoldSubsystem = add(
             TombstoneHoldSubsystem(lambda: cluster.view.image, groups.coordinators, cluster.forwarder, queues.router)

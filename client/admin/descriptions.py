@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from penstock.client.admin.topic_config_fields import TopicConfig as TopicConfig
+from penstock.protocol.default_retention import NO_DEFAULT_RETENTION, DefaultRetention
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.lineage import TopicAncestor as TopicAncestor
@@ -49,6 +50,8 @@ class TopicDescription:
     """The topics that this one continues, after restores and promotions."""
     retention_pause: RetentionPause = NO_PAUSE
     """The time that does not count for the age of records which were restored, promoted or copied."""
+    default_retention: DefaultRetention = NO_DEFAULT_RETENTION
+    """Its `settings` name the limits that came from the cluster's defaults. Those delete no job and no dead letter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,7 +268,7 @@ class LogDescription:
     dirty_bytes: int
     """The size of the batches from `cleaned_offset` on."""
     kept_for: str = ""
-    """Why records are kept that are older than the topic's `finished_retention_ms`. Only the leader sets it."""
+    """Why records are kept that are beyond `finished_retention_ms` or a default retention. Only the leader sets it."""
     tier_bytes: int = 0
     """The partition's bytes in tiered storage. The fields above describe the disk alone; a record may be in both."""
     total_bytes: int = 0

@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.errors import InvalidRequestError
+from penstock.protocol.default_retention import DefaultRetention
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.reasons import Reason
 from penstock.protocol.retention_pause import RetentionPause
@@ -19,7 +20,7 @@ from penstock.v1 import topic_service_pb2 as pb
 
 DurationField: TypeAlias = str
 """The name of a Duration in v1.TopicConfig."""
-_Note: TypeAlias = TopicLineage | RetentionPause
+_Note: TypeAlias = TopicLineage | RetentionPause | DefaultRetention
 """What restores and copies pass among the settings."""
 
 _SETTINGS = {
@@ -40,6 +41,9 @@ def config_message(config: Mapping[str, ConfigValue | _Note] | None) -> pb.Topic
             continue
         if isinstance(value, RetentionPause):
             message.explicit.append(value.entry)
+            continue
+        if isinstance(value, DefaultRetention):
+            message.explicit.extend(value.entries)
             continue
         setting = _known(name)
         try:

@@ -16,6 +16,7 @@ from penstock.client.admin.topic_config import (
     reset_names,
 )
 from penstock.client.network.retry import CallRetryPolicy
+from penstock.protocol.default_retention import DefaultRetention
 from penstock.protocol.lineage import TopicLineage
 from penstock.protocol.retention_pause import RetentionPause
 from penstock.v1 import topic_service_pb2
@@ -103,6 +104,7 @@ def topic_of(topic: topic_service_pb2.Topic) -> TopicDescription:
         tuple(map(_partition, topic.partitions)),
         TopicLineage.parse(topic.lineage),
         RetentionPause.of(topic.config.explicit),
+        DefaultRetention.of(topic.config.explicit),
     )
 
 

@@ -33,7 +33,7 @@ FORMER_DEAD_MS = 7 * 86_400_000
 """The retention with which versions up to 0.21 created dead-letter topics."""
 BROADCAST_MS = 600_000
 """How long events, commands and replies are kept. Their readers are there already, and need only survive an outage."""
-# Each limit is named, since a cluster's defaults for new topics could delete a task that still waits.
+# Each limit is named, since the defaults for new topics of a node before 0.23 could delete a task that still waits.
 _KEPT = {"cleanup_policy": "delete", "retention_ms": None, "retention_bytes": 0}
 TASKS = _KEPT | {"finished_retention_ms": FINISHED_MS}
 DEAD = TASKS  # a letter is finished when its task has been retried and is done

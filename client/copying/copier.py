@@ -276,6 +276,8 @@ async def _create(
         admin, source.name, source.config, SystemClock().wall_ms(), former=source.retention_pause
     ):
         config["pause"] = pause
+    if source.default_retention:
+        config["defaults"] = source.default_retention
     named = await _named_factor(admin, name, factor)
     created = await admin.create_topic(name, count, named, config, validate_only=validate_only)
     changed = [f"--config {setting}={value}" for setting, value in deferred.items()

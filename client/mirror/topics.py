@@ -25,6 +25,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.protocol.dead_letter_rules import origin_topic
+from penstock.protocol.default_retention import MARKS
 from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 from penstock.protocol.mirror_setting import (
@@ -418,6 +419,8 @@ def config_of(
     chosen = {*(changed.name for changed, _ in changes.ListFields()), *names_of_none(asked)}
     for name in chosen:
         config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
+    named = {MARKS[name] for name in chosen & MARKS.keys()}
+    config.explicit[:] = [one for one in config.explicit if one not in named]
     config.MergeFrom(changes)
     _limit_tier_settings(config, chosen, follows=can_tier and config.remote_storage and not _is_against_tier(config))
     return config

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.advertised import AdvertisedBroker, NodeAddressOf, as_advertised, only_one_address
+from penstock.protocol.default_retention import NO_DEFAULT_RETENTION, DefaultRetention
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
 from penstock.protocol.tombstones import waits_for_groups
 from penstock.v1 import cluster_service_pb2, common_pb2, topic_service_pb2
@@ -47,6 +48,7 @@ class CachedTopicMetadata(NamedTuple):
     key_index: bool = False
     tombstones_wait: bool = False
     """Tombstones also wait for groups, since nobody has named `delete_retention_ms`."""
+    default_retention: DefaultRetention = NO_DEFAULT_RETENTION
 
 
 class MetadataCatalog:
@@ -254,6 +256,7 @@ class MetadataCatalog:
             frozenset(p.partition for p in topic.partitions if len(p.isr) < topic.config.min_insync_replicas),
             topic.config.key_index,
             waits_for_groups(topic.config.delete_retention_time.ToMilliseconds(), topic.config.explicit),
+            DefaultRetention.of(topic.config.explicit),
         )
 
 

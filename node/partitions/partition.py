@@ -38,6 +38,7 @@ from penstock.node.partitions.requests import (
     PendingAppend,
     TimestampAndOffset,
 )
+from penstock.node.partitions.retention_hold import RetentionHold
 from penstock.node.partitions.stored_bytes import ReachedQuota
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
@@ -145,6 +146,7 @@ class Partition:
         self.finished_limit, self.kept_for = 0, ""
         """Kept for the task that deletes records which all queues have finished (rule 82): the offset limit of its
         current round, and the reason why its last round stopped."""
+        self._retention_hold = RetentionHold()
         self.has_new_gap = False
         """Damaged records could not be repaired, or were given up (rule 77). A coordinator on this log resets it."""
         self.is_waiting = False
@@ -860,6 +862,19 @@ class Partition:
         )
 
     # ---- removal of old records
+
+    @property
+    def retention_hold(self) -> RetentionHold:
+        """How far a default retention may delete. Each leadership begins with nothing allowed."""
+        if self._retention_hold.leader_epoch != self.leader_epoch:
+            self._retention_hold = RetentionHold(self.leader_epoch)
+        return self._retention_hold
+
+    @property
+    def why_kept(self) -> str:
+        """Why the leader keeps records that the topic's settings would delete, or ""."""
+        hold = self.retention_hold
+        return self.kept_for or (hold.cause if hold.is_waiting else "")
 
     def move_start(self, log_start_offset: int) -> None:
         """As leader, move the log start, at most to the high watermark.

@@ -13,7 +13,13 @@ from penstock.internal.v1 import repair_pb2_grpc
 from penstock.node.cluster.vitals.conditions import HealthCondition, highest, of_damage, of_key_indexes, of_wear
 from penstock.node.partitions import Partition
 from penstock.node.partitions.allowances import DeadLetterReserve
-from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock, local_retention, topic_retention
+from penstock.node.partitions.cleanup.cleaner import (
+    RetentionCleaner,
+    RetentionClock,
+    default_retention,
+    local_retention,
+    topic_retention,
+)
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
 from penstock.node.partitions.cleanup.tombstone_holds import FindHolds
 from penstock.node.partitions.keys.indexer import KeyIndexer, KeyIndexerDependencies
@@ -71,6 +77,7 @@ class PartitionSubsystem(Subsystem):
         cleaner = partial(RetentionCleaner, self._partitions, self._image, node.wall, membership.is_serving)
         retention = topic_retention(self.tiers.expire)
         self._cleaner = cleaner(retention._replace(move=partial(expire, retention.move)))
+        self._default_cleaner = cleaner(default_retention(retention, self._image))
         self._local_cleaner = cleaner(local_retention())
         on_damage = partial(self._on_damage, asyncio.get_running_loop())
         self.compactor = self._new_compactor(on_damage, find_holds)
@@ -221,6 +228,7 @@ class PartitionSubsystem(Subsystem):
             "watch the replicas": self.replicas.tick,
             "repair damaged blocks": self.repairer.tick,
             "delete old records": self._cleaner.tick,
+            "apply the default retention": self._default_cleaner.tick,
             "delete what the tiers have": self._local_cleaner.tick,
             "delete what has moved away": self._reclaim,
             "index keys": lambda _: self.indexer.tick(),
@@ -282,7 +290,14 @@ class PartitionSubsystem(Subsystem):
 
     async def close(self) -> None:
         """See Subsystem."""
-        parts = (self.repairer, self._local_cleaner, self._cleaner, self.tiers.cache, self.replicas)
+        parts = (
+            self.repairer,
+            self._local_cleaner,
+            self._default_cleaner,
+            self._cleaner,
+            self.tiers.cache,
+            self.replicas,
+        )
         await close_all(*(part.close for part in parts))
 
 

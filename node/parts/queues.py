@@ -18,6 +18,7 @@ from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.cluster import ClusterSubsystem
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.membership import MembershipSubsystem
+from penstock.node.parts.partitions import PartitionSubsystem
 from penstock.node.parts.records import RecordSubsystem
 from penstock.node.parts.subsystem import CoordinatingSubsystem, ServiceRegistry, Subsystem, Ticks
 from penstock.node.requests.offset_lookup import COMMITTED, LeaderOffsetFetcher
@@ -27,6 +28,7 @@ from penstock.node.requests.queues.leader_reads import LeaderReads
 from penstock.node.requests.queues.letter_topics import create_letter_topic
 from penstock.node.requests.queues.needed_letters import NeededLetters
 from penstock.node.requests.queues.priority_topics import PriorityTopics
+from penstock.node.requests.queues.retention_holds import RetentionHoldFinder
 from penstock.node.requests.queues.router import QueueRouter
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
 from penstock.node.services.coordination.queue_service import QueueService
@@ -142,13 +144,21 @@ class QueueSubsystem(CoordinatingSubsystem):
 
 
 class FinishedRecordSubsystem(Subsystem):
-    """Deletes the records that all queues have finished, in the partitions that this node leads."""
+    """Deletes the records that all queues have finished, and keeps a default retention from the others."""
 
     def __init__(
-        self, node: NodeContext, cluster: ClusterSubsystem, records: RecordSubsystem, queues: QueueSubsystem
+        self,
+        node: NodeContext,
+        cluster: ClusterSubsystem,
+        partitions: PartitionSubsystem,
+        records: RecordSubsystem,
+        queues: QueueSubsystem,
     ) -> None:
         self._trimmer = FinishedRecordTrimmer(records.locator, queues.router, node.wall, cluster.barrier, node.spawn)
+        self._holds = RetentionHoldFinder(
+            records.locator, queues.router, partitions.replicas.partitions, cluster.barrier, node.spawn
+        )
 
     def ticks(self) -> Ticks:
         """See Subsystem."""
-        return {"delete finished records": self._trimmer.tick}
+        return {"delete finished records": self._trimmer.tick, "find what retention must keep": self._holds.tick}

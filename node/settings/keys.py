@@ -135,7 +135,10 @@ KEYS = (
         "That setting of a new topic; at most its number of replicas.",
     ),
     ConfigKey(
-        "topic_defaults.retention_ms", int, "for ever", "That setting of a new topic, if its `cleanup_policy` deletes."
+        "topic_defaults.retention_ms",
+        int,
+        "for ever",
+        "That setting of a new topic, if its `cleanup_policy` deletes and it has no `key_index`.",
     ),
     ConfigKey("topic_defaults.retention_bytes", int, "no limit", "The same for the size of each partition."),
     ConfigKey("topic_defaults.max_batch_bytes", int, "that of topics", "That setting of a new topic."),

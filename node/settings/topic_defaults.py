@@ -2,11 +2,13 @@
 
 They become settings of a topic when it is created, so a later change of the file deletes no topic's records. A topic
 that a restore or a mirror fills gets none: it has the settings of its source, where an absent one means no limit.
+A retention is marked as a default, so that it spares jobs and dead letters, and a topic with `key_index` gets none.
 """
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from penstock.protocol.default_retention import MARKS
 from penstock.protocol.limits import MAX_DURATION_MS, MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import common_pb2 as common
@@ -64,13 +66,15 @@ class TopicDefaults:
             request.replication_factor = request.replication_factor or self.replication_factor
         factor = len(request.assignments[0].replicas) if request.assignments else request.replication_factor
         named = {*request.unlimited, *config.explicit, *(field.name for field, _ in config.ListFields())}
-        if config.cleanup_policy in _NOT_DELETING:
-            named |= {"retention_time", "retention_bytes"}
+        if config.cleanup_policy in _NOT_DELETING or config.key_index:
+            named |= MARKS.keys()
         for name, value in self.settings(factor or usual_factor).items():
             if (field := _SETTINGS[name].field) == "retention_time" and field not in named:
                 config.retention_time.FromMilliseconds(value)
             elif field not in named:
                 setattr(config, field, value)
+            if field in MARKS and field not in named:
+                config.explicit.append(MARKS[field])
         if self.min_insync_replicas and "min_insync_replicas" not in named:
             config.explicit.append(DEFAULT_MINIMUM)
         return request

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from penstock.protocol.default_retention import MARKS, DefaultRetention
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.limits import (
     DEFAULT_DELETE_RETENTION_MS,
@@ -68,6 +69,11 @@ class TopicConfig(TopicConfigFields):
     def retention_pause(self) -> RetentionPause:
         """The time that does not count for the age of records which were restored, promoted or copied."""
         return RetentionPause.of(self.explicit)
+
+    @property
+    def default_retention(self) -> DefaultRetention:
+        """The limits of the retention that nobody has named for the topic. They spare what queues need (rule 82)."""
+        return DefaultRetention.of(self.explicit)
 
     @property
     def compacts(self) -> bool:
@@ -169,7 +175,7 @@ def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], r
         if _is_set(asked, name):
             raise InvalidConfigError(name, f"{name} is both set and reset")
         reset_value = {_SETTINGS[name].attribute: getattr(default_config, _SETTINGS[name].attribute)}
-        present = replace(present, **reset_value, explicit=present.explicit - {name})
+        present = replace(present, **reset_value, explicit=present.explicit - {name, MARKS.get(name)})
     config = _changed(present, asked, replication_factor)
     return _with_lineage(config, asked) if was_being_filled else config
 
@@ -204,6 +210,7 @@ def _changed(base: TopicConfig, asked: pb.TopicConfig, replication_factor: int) 
     kept = _without(base.explicit, {one.partition("=")[0] for one in foreign})
     config = replace(base, **_values(asked), explicit=kept | foreign | (_SETTINGS.keys() & set(asked.explicit)))
     config = _with_named_tombstone_time(config, asked)
+    config = _with_default_marks(config, asked)
     _check(config, replication_factor)
     _check_foreign(config)
     _check_mirror(config)
@@ -223,6 +230,17 @@ def _with_named_tombstone_time(config: TopicConfig, asked: pb.TopicConfig) -> To
         return replace(config, explicit=config.explicit - {DELETE_RETENTION})
     needs_note = config.delete_retention_ms == DEFAULT_DELETE_RETENTION_MS and not asked.HasField("mirror")
     return replace(config, explicit=config.explicit | {DELETE_RETENTION}) if needs_note else config
+
+
+def _with_default_marks(config: TopicConfig, asked: pb.TopicConfig) -> TopicConfig:
+    """Note which limits of a request are defaults. A topic with `key_index` keeps none of those: its events stay."""
+    asked_marks = {mark for name, mark in MARKS.items() if _is_set(asked, name)}
+    explicit = config.explicit - asked_marks | asked_marks.intersection(asked.explicit)
+    if not config.key_index:
+        return replace(config, explicit=explicit)
+    ended = [_SETTINGS[name] for name, mark in MARKS.items() if mark in explicit]
+    unlimited: dict[str, Any] = {one.attribute: one.default for one in ended}
+    return replace(config, **unlimited, explicit=explicit.difference(MARKS.values()))
 
 
 def _values(message: pb.TopicConfig) -> dict[str, Any]:

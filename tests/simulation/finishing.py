@@ -103,7 +103,7 @@ class Script(ClientProcess):
         await self.until(lambda: log().log_start_offset >= start)
         await asyncio.sleep(ROUNDS_S)
         assert log().log_start_offset == start, f"the log begins at {log().log_start_offset}"
-        await self.until(lambda: why in log().kept_for if why else not log().kept_for)
+        await self.until(lambda: why in log().why_kept if why else not log().why_kept)
 
     @contextlib.asynccontextmanager
     async def late_trim(self):

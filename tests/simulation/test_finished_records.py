@@ -380,7 +380,7 @@ MUTANTS = {
     "old settings": (settings_decide_too, (FinishedRecordTrimmer, "_ask", "== topic.config_epoch", ">= 0")),
     "epochs are not compared": (
         an_unclean_election_replaces_finished_records,
-        (trimmer, "_needed_from", "hold.last_epoch", "None"),
+        (trimmer, "lowest_hold", "hold.last_epoch", "None"),
     ),
 }
 

@@ -145,6 +145,7 @@ class TopicSaver:
             lineage=str(self._leaders.topics.get(topic.topic_id, topic).lineage),
             is_tier=self._destination.is_tier(topic),
             pause=topic.retention_pause.entry if topic.retention_pause.length_ms else "",
+            default_retention=topic.default_retention.settings,
         )
 
     def _note_overtaken(self, extent: PartitionRange) -> None:

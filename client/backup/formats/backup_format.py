@@ -172,7 +172,7 @@ _OPTIONAL = (
     *(("index", ""), ("queues", ()), ("stable_end", None), ("lineage", ""), ("inexact", None)),
     *(("is_tier", False), ("catalog", ""), ("catalog_bytes", 0), ("is_incomplete", False)),
     *(("clusters", ()), ("omitted", None), ("earlier", ()), ("taken_over", "")),
-    *(("pause", ""), ("single_run", None), ("is_paused", False)),
+    *(("pause", ""), ("single_run", None), ("is_paused", False), ("default_retention", ())),
 )
 """The fields that are left out while they have these values."""
 _PRIORITIES_LACKING = "its priorities (restore with version 0.21 to keep them)"
@@ -237,6 +237,8 @@ class TopicBackup:
     """Whether nodes read its records by the manifest's catalog, so that a restore can attach them."""
     pause: str = ""
     """The entry of its RetentionPause, if its records were restored, promoted or copied before."""
+    default_retention: tuple[str, ...] = ()
+    """The settings of `config` that are limits from [topic_defaults]."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -412,7 +414,8 @@ def _queue(queue: dict[str, Any]) -> QueueBackup:
 
 
 def _topic(topic: dict[str, Any]) -> TopicBackup:
-    return _entry(TopicBackup, topic, partitions=tuple(map(_partition, topic["partitions"])))
+    partitions, defaults = tuple(map(_partition, topic["partitions"])), tuple(topic.get("default_retention", ()))
+    return _entry(TopicBackup, topic, partitions=partitions, default_retention=defaults)
 
 
 def _partition(partition: dict[str, Any]) -> PartitionBackup:

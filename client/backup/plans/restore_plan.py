@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from penstock.client.admin.descriptions import TopicDescription
+from penstock.client.admin.topic_config import reset_names
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.formats.backup_format import (
     BackupManifest,
@@ -20,6 +21,7 @@ from penstock.client.copying.replicas import min_insync_of_copy
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.copied_batch import strip_producer
 from penstock.protocol.dead_letter_rules import origin_topic
+from penstock.protocol.default_retention import DefaultRetention
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.lineage import LineageGap, TopicLineage
 from penstock.protocol.payload import check_payload
@@ -137,7 +139,10 @@ def config_of(target: TopicToRestore, replication_factor: int, changes: Mapping[
     minimum = min_insync_of_copy(topic.config["min_insync_replicas"], topic.replication_factor, replication_factor)
     saved = {**topic.config, "min_insync_replicas": minimum}
     config = {name: value for name, value in saved.items() if value is not None and name not in lifted}
-    return config | lineage_config(topic) | dict(letter_topics.changes_for(topic.name, changes)) | {"restoring": mark}
+    changes = letter_topics.changes_for(topic.name, changes)
+    if defaults := DefaultRetention(topic.default_retention).without(reset_names(changes)):
+        config["defaults"] = defaults
+    return config | lineage_config(topic) | dict(changes) | {"restoring": mark}
 
 
 def lineage_config(topic: TopicBackup) -> dict[str, Any]:

@@ -128,7 +128,7 @@ def purge(
     """Drop the jobs that wait now, also those that were put back or are delayed. Dead letters stay.
 
     Workers may go on. Jobs that are taken may still be settled, but do not come again. The records stay, unless their
-    topic has finished_retention_ms.
+    topic has finished_retention_ms or a default retention.
 
     \b
     Examples:

@@ -55,7 +55,7 @@ from penstock.protocol.reasons import Reason
 ASKED_AT_ONCE = 8
 """How many queues are described in parallel."""
 DEFAULT_LEASES = 1_000
-RECORDS_MAY_GO = "A topic with finished_retention_ms deletes the records that no queue needs any more."
+RECORDS_MAY_GO = "finished_retention_ms or a default retention deletes the records that no queue needs any more."
 
 app = typer.Typer(
     help="Create, inspect and pause queues; retry, purge and reset their jobs.",
@@ -376,7 +376,7 @@ def delete(
     """Delete queues with their record of finished jobs and their default dead-letter topics. Other topics stay.
 
     Stop the workers first: one that restarts creates the queue again, and may get all records again. A topic
-    with finished_retention_ms deletes what its other queues have finished.
+    with finished_retention_ms or a default retention deletes what no other queue needs.
 
     \b
     Example: penstock queue delete mailing --yes

@@ -27,6 +27,13 @@ class DeletionWarning(NamedTuple):
     document: dict[str, Any]
 
 
+def _binding(present: TopicDescription, planned: TopicDescription) -> TopicConfig:
+    """Return the present settings without the defaults that the change names. Those have kept what queues need."""
+    named = set(present.default_retention.settings).difference(planned.default_retention.settings)
+    config = replace(present.config, retention_ms=None) if "retention_ms" in named else present.config
+    return replace(config, retention_bytes=0) if "retention_bytes" in named else config
+
+
 def _limits(config: TopicConfig) -> RetentionLimits:
     return RetentionLimits.of(asdict(config))
 
@@ -64,7 +71,7 @@ class DeletionEstimate:
         if _limits(replace(planned.config, mirror="", restoring="")).keeps_all:
             return estimate
         try:
-            present = (await admin.describe_topic(planned.name)).config
+            present = _binding(await admin.describe_topic(planned.name), planned)
         except PenstockError as error:
             estimate._why_unknown, estimate.deletes_events = error.message, planned.config.key_index
             return estimate

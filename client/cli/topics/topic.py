@@ -203,7 +203,7 @@ def create(  # noqa: PLR0913  the options of the command
             _show_changed(settings, created, "already exists", dry="already exists")
             return EXIT_OK
         missing = await _missing(admin, created)
-        _show_changed(settings, created, "created", dry="could be created", missing=missing)
+        _show_changed(settings, created, "created", dry="could be created", missing=missing, with_retention=True)
         return EXIT_OK
 
     return ask(settings, once)
@@ -273,6 +273,7 @@ def describe(
         parts: list[OutputTable | str] = []
         for one in topics:
             parts += _topic_parts(one, bounds.get(one.name), sizes)
+            parts += [f"  {_default_retention_line(one)}"] if one.default_retention else []
             parts += [f"  {_mirror_line(one.config.mirror)}"] if one.config.mirror else []
             parts += [f"  {lack.line()}" for lack in missing[one.topic_id]]
             kept = [log for at in one.partitions if (log := sizes.of_leader(one, at)) and log.kept_for]
@@ -458,6 +459,7 @@ def topic_document(topic: TopicDescription, bounds: Mapping[int, tuple[int, int]
         "topic_id": topic.topic_id.hex(),
         "replication_factor": topic.replication_factor,
         "config": config_document(topic.config),
+        **({"default_retention": list(topic.default_retention.settings)} if topic.default_retention else {}),
         "partitions": partitions,
     }
 
@@ -539,7 +541,13 @@ async def _missing(admin: Admin, topic: TopicDescription) -> list[MissingReplica
     return (await missing_replicas(admin, [topic]))[topic.topic_id]
 
 
-def _show_changed(
+def _default_retention_line(topic: TopicDescription) -> str:
+    config = config_document(topic.config)
+    limits = " and ".join(f"{name}={value_text(config[name])}" for name in topic.default_retention.settings)
+    return f"{limits} by the cluster's default: old records are deleted, unless a queue still needs them"
+
+
+def _show_changed(  # noqa: PLR0913  the parts of the output
     settings: Settings,
     topic: TopicDescription,
     done: str,
@@ -547,11 +555,14 @@ def _show_changed(
     dry: str,
     more: "KeyRemappingWarning | DeletionWarning | None" = None,
     missing: Sequence[MissingReplicas] = (),
+    with_retention: bool = False,
 ) -> None:
     verb = dry if settings.dry_run else done
     count = len(topic.partitions)
     line = f"topic {topic.name} {verb}: {count} partition{'s' * (count != 1)}, {topic.replication_factor} replicas"
     document = {"topic": topic_document(topic), "dry_run": settings.dry_run}
+    if with_retention and topic.default_retention:
+        line += f"\n{_default_retention_line(topic)}"
     if missing:
         document["missing_replicas"] = [one.document() for one in missing]
         line = "\n".join([line, *(one.line() for one in missing)])

@@ -13,6 +13,7 @@ from penstock.client.consumer.callables import check_has_run
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.consumer.processing.calls import UnparsableError
 from penstock.client.consumer.processing.core import ProcessingCounters
+from penstock.client.consumer.processing.letter_retention import end_default_retention
 from penstock.client.consumer.processing.policies import (
     DeadLetter,
     Failure,
@@ -61,6 +62,7 @@ class DeadLetterWriter:
         """The producer outlives the record for which it is made, so it is not opened in that record's context."""
         self._group = group
         self._dependencies = dependencies
+        self._has_written = False
 
     async def send(self, failure: Failure) -> None:
         """Write the record to the dead-letter topic. Raises PenstockError if it may not be there."""
@@ -83,6 +85,9 @@ class DeadLetterWriter:
         headers = headers_of(failure, self._group)
         sent: Awaitable[object] = await producer.send(self.topic, record.value, key=record.key, headers=headers)
         await sent
+        if not self._has_written:
+            self._has_written = True
+            await end_default_retention(producer._session, self.topic)  # noqa: SLF001 - not for applications
 
     async def _open_own(self) -> Producer:
         if self._own_producer is None:

@@ -44,7 +44,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
-from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.image import TopicConfig, TopicInfo
 from penstock.raft.metadata.mirrors import describe_mirror
 from penstock.raft.metadata.queues import QueueInfo
 
@@ -67,6 +67,10 @@ PARCEL_PAUSE_MS = 1_000
 """The pause between attempts to publish a refused parcel."""
 EXPIRY_SHARE = 0.75
 """A paused queue warns when a job has had this share of its topic's `retention_ms`."""
+FORGOTTEN_MS = 4 * 86_400_000
+"""A job that has waited so long without a worker belongs to a forgotten queue. A weekend is shorter."""
+OVERDUE_MS = 2 * 86_400_000
+"""The same, if a default retention by age would have deleted the job by then. A night is shorter."""
 
 Reply: TypeAlias = Callable[[object], bool]
 """Takes an answer or a PenstockError, and returns whether the caller still waited. Only the shell calls it."""
@@ -243,7 +247,21 @@ class Queue:
         config = topic.config
         age_ms = self._coordinator.wall_ms - config.retention_pause.ages_from(oldest_ms)
         is_old = config.retention_time_ms is not None and age_ms >= EXPIRY_SHARE * config.retention_time_ms
-        return is_old or bool(config.retention_bytes)
+        threats = {"retention_ms": is_old, "retention_bytes": bool(config.retention_bytes)}
+        return any(holds for name, holds in threats.items() if name not in config.default_retention.settings)
+
+    def forgotten_ms(self) -> int | None:
+        """Return for how long a job has waited that keeps old records, and that no worker asks for, or None."""
+        topics, now_ms = self._coordinator.image.topics, self._coordinator.trusted_ms
+        waits = []
+        for topic_id, partitions in self.partitions.items() if now_ms else ():
+            if (topic := topics.get(topic_id)) is None or (most_ms := _longest_wait_ms(topic.config)) is None:
+                continue
+            unattended = (one for one in partitions if self.info.settings.paused or one not in self.reads.active)
+            due_times = (due_ms for one in unattended if (due_ms := _due_since_ms(one)) is not None)
+            ages = (now_ms - topic.config.retention_pause.ages_from(due_ms) for due_ms in due_times)
+            waits += [age_ms for age_ms in ages if age_ms >= most_ms]
+        return max(waits, default=None)
 
     # ---- topics
 
@@ -832,6 +850,27 @@ class Queue:
     def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
         self.dead_letter_error = error
         self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS
+
+
+def _longest_wait_ms(config: TopicConfig) -> int | None:
+    """Return how long a job of a topic may wait before health asks. None if queues keep none of its records."""
+    if not config.deletes or config.restoring or config.mirror:
+        return None
+    defaults, limits = config.default_retention.settings, []
+    if "retention_ms" in defaults and config.retention_time_ms is not None:
+        limits.append(max(config.retention_time_ms, OVERDUE_MS))
+    if "retention_bytes" in defaults:  # only a partition's leader knows how near that limit is
+        limits.append(FORGOTTEN_MS)
+    if config.finished_retention_ms is not None:
+        limits.append(max(config.finished_retention_ms, FORGOTTEN_MS))
+    return min(limits, default=None)
+
+
+def _due_since_ms(partition: QueuePartition) -> int | None:
+    """Return since when the next job of a partition without workers is due. None if it has only delayed ones."""
+    if (offset := partition.first_lacking()) is not None and (entry := partition.entries[offset]).letter is None:
+        return max(entry.append_time_ms, entry.due_ms)
+    return None if partition.is_full and partition.delayed else partition.oldest_ms(None)
 
 
 def _lowest_offset(parcel: Parcel) -> int:

@@ -87,9 +87,12 @@ def plan(topic: TopicInfo, name: str, text: str | None) -> tuple[AlterTopicReque
     ]
     is_minimum_changed = config.min_insync_replicas != topic.config.min_insync_replicas
     warning = no_spare_replica(topic.name, factor, config.min_insync_replicas) if is_minimum_changed else ""
+    # A default limit has kept what queues need, so naming it may delete more at any value.
+    named = set(topic.config.default_retention.settings).difference(config.default_retention.settings)
+    binding = before | {name: SHOWN[name].default for name in named}
     return request, pb.ChangeSettingResponse(
         changes=changes,
-        keeps_less=RetentionLimits.of(after).keeps_less_than(RetentionLimits.of(before)),
+        keeps_less=RetentionLimits.of(after).keeps_less_than(RetentionLimits.of(binding)),
         warning=WRONG_STATES if loses_events(before, after) else warning,
     )
 

@@ -8,7 +8,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -91,7 +91,7 @@ class RetentionClock(NamedTuple):
 
 
 class RetentionScope(NamedTuple):
-    """One kind of retention: a topic's, or the local retention of tiered storage, which only frees the disks."""
+    """One kind of retention: a topic's own, its default one, or the local one, which only frees the disks."""
 
     policy: Callable[[TopicConfig], RetentionPolicy]
     limit: Callable[[Partition], int | None]
@@ -100,15 +100,34 @@ class RetentionScope(NamedTuple):
 
 
 def topic_retention(expire: Callable[[Partition, int], None]) -> RetentionScope:
-    """Return the retention of topics. `expire` deletes records of a partition with tiered storage (rule 94).
+    """Return the retention that was named for topics. `expire` deletes records in tiered storage (rule 94).
 
     While a tier has older records than the log, the log's first batch is not the next to go, so the limit is 0.
     """
     return RetentionScope(
-        retention_of,
+        named_retention_of,
         lambda partition: 0 if partition.log_start_offset < partition.local_start else None,
         lambda partition, start: partition.move_start(start) if partition.tier is None else expire(partition, start),
     )
+
+
+def default_retention(named: RetentionScope, image: Callable[[], MetadataImage]) -> RetentionScope:
+    """Return the retention that topics have by default. It works as `named`, but spares what queues need (rule 82)."""
+
+    def limit(partition: Partition) -> int | None:
+        hold, of_tier = partition.retention_hold, named.limit(partition)
+        return hold.allowed if of_tier is None and hold.is_waiting else of_tier
+
+    def move(partition: Partition, start: int) -> None:
+        if (allowed := allowed_by_queues(image(), partition, start)) > partition.log_start_offset:
+            named.move(partition, allowed)
+
+    return RetentionScope(default_retention_of, limit, move)
+
+
+def allowed_by_queues(image: MetadataImage, partition: Partition, start: int) -> int:
+    """Return how far a default retention may move a log's start towards an offset. For the rest, queues are asked."""
+    return partition.retention_hold.want(start) if image.queues else start
 
 
 def local_retention() -> RetentionScope:
@@ -266,6 +285,24 @@ def retention_of(config: TopicConfig) -> RetentionPolicy:
     if not is_limited:
         return RetentionPolicy(None, 0)
     return RetentionPolicy(config.retention_time_ms, config.retention_bytes, config.retention_pause)
+
+
+def named_retention_of(config: TopicConfig) -> RetentionPolicy:
+    """Return the limits of a topic's retention that are no defaults."""
+    return _without(retention_of(config), config.default_retention.settings)
+
+
+def default_retention_of(config: TopicConfig) -> RetentionPolicy:
+    """Return the limits of a topic's retention that are defaults."""
+    defaults = config.default_retention.settings
+    return _without(retention_of(config), {"retention_ms", "retention_bytes"}.difference(defaults))
+
+
+def _without(retention: RetentionPolicy, limits: Collection[str]) -> RetentionPolicy:
+    return retention._replace(
+        retention_ms=None if "retention_ms" in limits else retention.retention_ms,
+        retention_bytes=0 if "retention_bytes" in limits else retention.retention_bytes,
+    )
 
 
 def local_retention_of(config: TopicConfig) -> RetentionPolicy:

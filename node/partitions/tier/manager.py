@@ -28,7 +28,12 @@ from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.partitions import Partition
-from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
+from penstock.node.partitions.cleanup.cleaner import (
+    RetentionClock,
+    allowed_by_queues,
+    default_retention_of,
+    named_retention_of,
+)
 from penstock.node.partitions.cleanup.policy import RetentionPolicy, choose_log_start
 from penstock.node.partitions.tier.cache import TierCache
 from penstock.node.partitions.tier.partition_tier import PartitionTier
@@ -281,6 +286,7 @@ class TierManager:
             partition.move_start(tier.pointer.start_offset)
         if partition.log_start_offset < partition.local_start:
             self._apply_retention(partition, tier)
+            self._apply_retention(partition, tier, is_default=True)
 
     def _start_checks(self, led: Sequence[Partition]) -> None:
         """Check the tiers that have failed, and of the others the one whose turn it is."""
@@ -306,8 +312,9 @@ class TierManager:
         finally:
             self._checks[partition] = monotonic_ms()
 
-    def _apply_retention(self, partition: Partition, tier: PartitionTier) -> None:
+    def _apply_retention(self, partition: Partition, tier: PartitionTier, *, is_default: bool = False) -> None:
         """Expire whole segments of the tier. Once only local records are left, the log cleaner applies retention."""
+        retention_of = default_retention_of if is_default else named_retention_of
         retention, log = retention_of(self._topic(partition).config), partition.shell.log
         if retention.is_unlimited or log is None or (index := tier.loaded_index()) is None:
             return
@@ -321,8 +328,10 @@ class TierManager:
         def expire(below: int, other_bytes: int) -> None:
             size_bytes = max(0, index.size_between(start, below) - first.deleted_bytes) + other_bytes
             choice = choose_log_start(segments, size_bytes, below, retention, now_ms)
-            if choice.log_start_offset is not None:
-                self.expire(partition, choice.log_start_offset)
+            if (offset := choice.log_start_offset) is not None:
+                offset = allowed_by_queues(self._node.view.image, partition, offset) if is_default else offset
+                if offset > start:
+                    self.expire(partition, offset)
 
         # A record's size in a segment differs from its size in the log. So each of two totals counts a record only
         # once, and drops only segments that it has counted. The first is the size of the tier. The second includes the
@@ -330,6 +339,8 @@ class TierManager:
         expire(end, 0)
         if state.log_end_offset <= partition.high_watermark and partition not in self._wanted:
             expire(min(end, state.log_start_offset), state.size_bytes)
+        if is_default:  # such a topic is newer than format 1
+            return
         if segments and not segments[0].saved_ms and now_ms is not None and partition not in self._wanted:
             self._search_daily(partition, segments[0], retention, now_ms)
 
@@ -346,7 +357,8 @@ class TierManager:
             leader_epoch = partition.leader_epoch
             try:
                 found = await _tier(partition).find(partition.log_start_offset, end, first_kept_ms)
-                if partition.leader_epoch == leader_epoch and retention_of(self._topic(partition).config) == retention:
+                is_unchanged = named_retention_of(self._topic(partition).config) == retention
+                if partition.leader_epoch == leader_epoch and is_unchanged:
                     self.expire(partition, end if found is None else found[0])
             except PenstockError:
                 self._searches[partition] = retention, now_ms - SEGMENT_MS + CHECK_MS

@@ -61,6 +61,7 @@ class LeaderReads:
         if request.wait_ms:
             await _wait(partition, request)
         start = partition.log_start_offset
+        partition.retention_hold.on_read(max(start, request.offset))
         if topic.config.deletes_finished:  # rule 82: a running trim must not delete the records being read
             partition.finished_limit = min(partition.finished_limit, offset := max(start, request.offset))
             if (leader := partition.shell.leading().leader) and leader.will_delete(offset):

@@ -188,13 +188,17 @@ class QueueRouter:
 
         If the call can turn finished records into jobs again, read from each partition afterwards. A topic that
         `deletes_finished` trims what its queues have finished, and a read stops a trim that is about to delete those
-        records (rule 82 of docs/internals/replication-rules.md).
+        records (rule 82 of docs/internals/replication-rules.md). It also stops a default retention. For a topic that
+        is new to the queue, the first watch does that, so that a partition without a leader fails no creation.
         """
         coordinator, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
         response, ask = await method.handler(coordinator, request, timeout_s), coordinator.dependencies.reader.ask
         if method in {RESET, RESTORE_STATE, ATTACH} and not getattr(request, "validate_only", False):
             for partition in coordinator.core.view(self.info(request.queue)).all_partitions():
-                if (topic := self._view.image.topics.get(partition.topic_id)) and topic.config.deletes_finished:
+                topic = self._view.image.topics.get(partition.topic_id)
+                if topic and (
+                    topic.config.deletes_finished or (method is not ATTACH and topic.config.default_retention)
+                ):
                     read = pb.QueueReadRequest(topic_id=partition.topic_id, partition=partition.index)
                     with after_write(may_have_written=True):
                         await self._forwarder.retry(lambda _: ask(read), until_s, _MOVING, Effect.NONE)  # noqa: B023  awaited here

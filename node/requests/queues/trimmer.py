@@ -109,7 +109,12 @@ class FinishedRecordTrimmer:
 
 def _needed_from(partition: Partition, epoch: int, holds: list[tuple[str, RecordHold]]) -> tuple[int, str]:
     """Return the offset to which the log start may move, and a text that says why it cannot move further."""
-    start, why = (partition.finished_limit, "") if holds else (0, "because no queue reads it")
+    return lowest_hold(partition, epoch, holds, partition.finished_limit) if holds else (0, "because no queue reads it")
+
+
+def lowest_hold(partition: Partition, epoch: int, holds: list[tuple[str, RecordHold]], limit: int) -> tuple[int, str]:
+    """Return the first offset that a queue needs, at most `limit`, and a text that says which queue that is."""
+    start, why = limit, ""
     for queue, hold in holds:
         offset = max(hold.offset, partition.log_start_offset)
         try:  # after an unclean election, the queue may have finished other records than the log has now

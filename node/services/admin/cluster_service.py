@@ -230,7 +230,7 @@ def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo
         stray=partition is None,
         cleaned_offset=state.cleaned_offset,
         dirty_bytes=dirty_bytes,
-        kept_for=partition.kept_for if partition is not None and partition.is_leader else "",
+        kept_for=partition.why_kept if partition is not None and partition.is_leader else "",
         tier_bytes=0 if partition is None or partition.tier is None else partition.tier.pointer.size_bytes,
         total_bytes=state.size_bytes if partition is None else total_bytes(partition, state.size_bytes),
         producer_bytes=log.producer_bytes,

@@ -16,7 +16,7 @@ from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.operations import full_cause
 from penstock.node.coordinators.queue.partition import MAX_DYING, Total
-from penstock.node.coordinators.queue.queue import Queue
+from penstock.node.coordinators.queue.queue import OVERDUE_MS, Queue
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.held_keys import holds_keys
@@ -31,6 +31,7 @@ ROUND_MS = 1_000
 """The minimum time from the start of one round to the next."""
 VANISHED_MS = 10 * 60_000
 """A job has vanished if its record was deleted before a worker settled it. That is reported for this long."""
+DAY_MS = 86_400_000
 NAMED_QUEUES = 10
 """The number of conditions per reason that a node reports individually. One more summarizes the rest."""
 QUEUE_ITEMS = 3
@@ -46,6 +47,7 @@ _OF_THE_REST = {
     "QUEUE_WAITS_FOR_CLOCK": "queues whose delayed jobs wait for a clock",
     "QUEUE_READS_COMPACTED": "queues that read compacted topics",
     "PAUSED_JOBS_EXPIRE": "paused queues whose jobs retention may soon delete",
+    "QUEUE_FORGOTTEN": "queues that nobody works off",
     "JOBS_VANISHED": "queues with jobs that were deleted before they were settled",
 }
 
@@ -74,6 +76,8 @@ class _RoundObservations:
         self.cores: set[QueueCoordinatorCore] = set()
         self.since_ms: dict[Hashable, int] = {}
         self.vanished: dict[Queue, _Vanished] = {}
+        self.expected_ms: dict[Queue, int] = {}
+        """Until when the first workers of each queue may be yet to come. It is 0 for one that was loaded."""
 
 
 class QueueHealthMonitor:
@@ -101,6 +105,7 @@ class QueueHealthMonitor:
                 conditions.append(_cannot_write(queues, write_error))
             for queue in queues:
                 conditions += self._of_vanished(queue, is_loaded=core not in self._former.cores)
+                conditions += self._of_forgotten(queue, is_loaded=core not in self._former.cores)
                 if dead := queue.letter_counts.by_partition.total():
                     jobs = counted(dead, "job", commas=False)
                     conditions.append(_about(queue, "JOBS_GIVEN_UP", f"has given up {jobs}"))
@@ -169,6 +174,15 @@ class QueueHealthMonitor:
         if seen.recent:
             text = f"has lost {counted(seen.recent, 'unsettled job', commas=False)} to retention, a trim or compaction"
             yield _about(queue, "JOBS_VANISHED", text)
+
+    def _of_forgotten(self, queue: Queue, *, is_loaded: bool) -> Iterator[HealthCondition]:
+        """Check whether nobody works a queue off. A new one may begin with old records, so its workers get time."""
+        now_ms = self._rounds.now_ms
+        expected_ms = self._former.expected_ms.get(queue, 0 if is_loaded else now_ms + OVERDUE_MS)
+        self._present.expected_ms[queue] = expected_ms
+        if now_ms >= expected_ms and (waited_ms := queue.forgotten_ms()) and self._has_lasted((queue, "forgotten")):
+            text = f"has a job that has waited for {waited_ms // DAY_MS} days, and no worker takes it"
+            yield _about(queue, "QUEUE_FORGOTTEN", text)
 
     def _limited(self, conditions: Sequence[HealthCondition]) -> Iterator[HealthCondition]:
         """Yield NAMED_QUEUES conditions per reason, and a summary. `unreported_ms`: how long they had lasted."""

@@ -520,7 +520,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "let programs that make a group for each run delete it, or read without a group. The broker's log names all "
         "removed groups; `penstock group seek` sets the offsets of one that is still needed",
         one="broker {node_id} has removed {count} group(s) within a day that were used once and then idle for 7 days, "
-        "last {last}, because {full} was near",
+        "last {last}, because {full} had no room for a new one",
     ),
     "QUOTA_NEAR": ConditionText(
         "no effect yet; at the quota, only this prefix is refused more",
@@ -590,6 +590,12 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "retention goes on during a pause; no worker gets the jobs that it deletes, and they have no dead letters",
         "run `penstock queue resume {queue}`, or keep the records of its topics longer: `penstock topic alter TOPIC "
         "--config retention_ms=MS`, and no `retention_bytes`",
+    ),
+    "QUEUE_FORGOTTEN": ConditionText(
+        "nothing is lost, but the job's topic keeps all records from there on, and grows until the disks are full",
+        "`penstock queue describe {queue}` shows where jobs wait. Start its workers, and if it is paused, run "
+        "`penstock queue resume {queue}`. To drop the waiting jobs instead: `penstock queue purge {queue}`. If nobody "
+        "needs the queue any more: `penstock queue delete {queue}`",
     ),
     "JOBS_VANISHED": ConditionText(
         "no worker gets these jobs, and they have no dead letters",

@@ -222,3 +222,12 @@ def test_settings_that_take_records_from_an_event_store_must_be_confirmed(config
     ]
     for chosen in ({"config": config, "may_lose_events": True}, {"config": {"max_batch_bytes": "100000"}}):
         assert {action for _, action, _ in planned(cluster, **chosen)} == {"CREATE"}
+
+
+def test_a_default_retention_stays_one_in_a_mirror_unless_the_operator_names_it() -> None:
+    marks = ["retention_bytes:default", "retention_time:default"]
+    source = source_topic("jobs", retention_ms=5000, retention_bytes=7)
+    source.config.explicit.extend(marks)
+    assert set(marks) <= set(config_of(source, TopicSelection(), 1).explicit)
+    named = config_of(source, TopicSelection(config={"retention_ms": "5000"}), 1)
+    assert set(marks) & set(named.explicit) == {"retention_bytes:default"}

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.blocking import Admin
+from penstock.client import DeadLetter
+from penstock.client.blocking import Admin, Consumer, Producer
 from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
@@ -110,6 +111,82 @@ def test_internal_restored_mirrored_and_copied_topics_get_none(admin: Admin, nod
         client.call("FindCoordinator", coordinator_keys=["group"])
     for name in ("copied", "restored", "mirrored", "__offsets"):
         assert found(admin, name) == (1, None, 0), name
+
+
+BOTH = ("retention_ms", "retention_bytes")
+
+
+def defaults_of(admin: Admin, name: str) -> tuple[str, ...]:
+    return admin.describe_topic(name).default_retention.settings
+
+
+def test_events_by_key_get_no_default_retention_in_either_order(admin: Admin) -> None:
+    admin.create_topic("accounts", config={"key_index": True})
+    admin.create_topic("visits", config={"key_index": True, "retention_ms": 5})
+    for name, config in ("later", {}), ("later-named", {"retention_ms": WEEK_MS}):
+        admin.create_topic(name, config=config)
+        admin.alter_topic(name, {"key_index": True})
+    assert found(admin, "accounts") == found(admin, "later") == (3, None, 0)
+    assert (found(admin, "visits"), found(admin, "later-named")) == ((3, 5, 0), (3, WEEK_MS, 0))
+    assert defaults_of(admin, "later") == ()
+
+
+def test_a_limit_is_a_default_until_somebody_names_it(admin: Admin, node: DevCluster) -> None:
+    admin.create_topic("named")
+    admin.alter_topic("named", {"max_batch_bytes": 5000})
+    assert defaults_of(admin, "named") == BOTH
+    admin.alter_topic("named", {"retention_ms": WEEK_MS})
+    assert defaults_of(admin, "named") == ("retention_bytes",)
+    admin.alter_topic("named", reset=["retention_bytes"])
+    assert defaults_of(admin, "named") == ()
+    with RawClient(node.plan.nodes[0].kafka_port) as client:
+        client.call("Metadata", 9, topics=[(bytes(16), "k-marked")], allow_auto_topic_creation=True)
+        assert defaults_of(admin, "k-marked") == BOTH
+        client.call("AlterConfigs", resources=[(2, "k-marked", [("retention.bytes", "7")])])
+    assert defaults_of(admin, "k-marked") == ("retention_ms",)
+
+
+def test_topic_create_prints_the_retention_that_it_has_applied(
+    node: DevCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def printed(line: str) -> list[str]:
+        assert run(["topic", "create", *line.split(), "--bootstrap-server", node.plan.nodes[0].client]) == 0
+        return capsys.readouterr().out.splitlines()[1:]
+
+    (line,) = printed("told")
+    assert line.startswith(f"retention_ms={WEEK_MS} and retention_bytes=5000000 by the cluster's default")
+    assert printed("not-told --config key_index=true") == []
+
+
+def test_a_default_stays_one_in_a_copy_and_after_a_restore(admin: Admin, node: DevCluster, tmp_path: Path) -> None:
+    def command(line: str) -> None:
+        assert run([*line.split(), "--bootstrap-server", node.plan.nodes[0].client]) == 0
+
+    admin.create_topic("jobs", 1)
+    command("topic copy jobs jobs-copy")
+    command(f"backup create {tmp_path} --topics jobs")
+    admin.delete_topic("jobs")
+    command(f"backup restore {tmp_path} --config retention_bytes=9000000")
+    assert (found(admin, "jobs-copy"), defaults_of(admin, "jobs-copy")) == ((1, WEEK_MS, 5_000_000), BOTH)
+    assert (found(admin, "jobs"), defaults_of(admin, "jobs")) == ((1, WEEK_MS, 9_000_000), ("retention_ms",))
+
+
+def test_the_dead_letters_of_a_group_end_the_default_retention_of_their_topic(admin: Admin, node: DevCluster) -> None:
+    address = node.plan.nodes[0].client
+    admin.create_topic("orders", 1)
+    admin.create_topic("orders-dead", 1, config={"retention_bytes": 9_000_000})
+    with Producer(address) as producer:
+        producer.send("orders", b"bad")
+        producer.send("orders", b"good")
+    with Consumer(address, group="billing", topics=["orders"]) as consumer:
+
+        def bill(record) -> None:
+            if record.value == b"bad":
+                raise ValueError(record.value)
+            consumer.stop()
+
+        consumer.process(bill, on_failure=DeadLetter("orders-dead"))
+    assert (found(admin, "orders-dead"), defaults_of(admin, "orders")) == ((1, None, 9_000_000), BOTH)
 
 
 def test_the_minimum_follows_the_number_of_replicas() -> None:

@@ -128,9 +128,12 @@ def _inherited_names(config: TopicConfig, replication_factor: int, of_operator: 
     return {
         one.kafka_name
         for one in TOPIC_SETTINGS
-        if one.name in values
-        and one.field not in config.explicit
-        and getattr(config, one.attribute) == values[one.name]
+        if one.name in config.default_retention.settings
+        or (
+            one.name in values
+            and one.field not in config.explicit
+            and getattr(config, one.attribute) == values[one.name]
+        )
     }
 
 

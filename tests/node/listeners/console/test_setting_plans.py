@@ -1,5 +1,7 @@
 """What the console makes of the text in a setting's field."""
 
+from dataclasses import replace
+
 import pytest
 
 from penstock.client.admin.topic_config import config_message, config_of
@@ -97,3 +99,10 @@ def test_a_plan_warns_if_no_replica_may_fail():
 def test_a_plan_warns_that_an_event_store_needs_its_records(name, text):
     assert "wrong state" in plan(topic(key_index="true"), name, text)[1].warning
     assert not plan(topic(), name, text)[1].warning
+
+
+def test_naming_a_default_retention_may_delete_what_queues_have_kept():
+    plain = topic(retention_ms="2 d")
+    marked = replace(plain, config=replace(plain.config, explicit=frozenset({"retention_time:default"})))
+    assert plan(marked, "retention_ms", "3 d")[1].keeps_less
+    assert not plan(marked, "retention_ms", None)[1].keeps_less

@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -20,6 +21,7 @@ from penstock.client.backup.tiers import catalog_writer, segment_writer
 from penstock.client.backup.tiers.tier_recovery import save_later_records
 from penstock.node.partitions import AppendRequest
 from penstock.protocol.batch import NewRecord, build, header_of
+from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.v1.common_pb2 import ACKS_ALL
 from tests.node.partitions.replica import COMMITTED, TIMEOUT_MS
 from tests.node.partitions.tier.world import KEY, UUID, World
@@ -157,6 +159,28 @@ async def test_retention_is_at_most_a_day_late_in_a_slow_topic(tmp_path, is_of_f
     assert (await world.values())[0] in {value_of(11), value_of(10)}
     await run_with(world)
     assert value_of(12).encode() not in stored(tmp_path)
+
+
+async def test_a_default_retention_takes_from_a_tier_only_what_the_queues_allow(tmp_path):
+    world = World(tmp_path)
+    for days in range(5, -1, -1):
+        write_at(world, value_of(days), world.time_ms - days * DAY_MS)
+    await world.save()
+    await world.free_disk()
+    world._publish(
+        replace(
+            world.view.image, version=world.view.image.version + 1, queues={"q": QueueInfo("q", 1, 1, QueueSettings())}
+        )
+    )
+    world.configure(retention_time_ms=DAY_MS, explicit=frozenset({"retention_time:default"}))
+    await world.expire()
+    assert (await world.values())[0] == value_of(5)
+    hold = world.partition.retention_hold
+    assert hold.is_waiting
+    hold.asked = world.partition.high_watermark
+    hold.on_answers(2, "a job waits")
+    await world.expire()
+    assert (await world.values())[0] == value_of(3)
 
 
 @pytest.mark.nightly

@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
-from penstock.node.coordinators.queue.partition import MAX_DYING
+from penstock.node.coordinators.queue.partition import MAX_DYING, Entry
 from penstock.node.process.scheduling import TURN_ITEMS
 from penstock.node.services.health.queue_health import (
+    DAY_MS,
     NAMED_QUEUES,
     PATIENCE_MS,
     QUEUE_ITEMS,
@@ -196,3 +197,72 @@ def test_a_paused_queue_is_not_full_and_warns_only_of_retention():
     node.core.context.wall_ms = retention_ms * 4 // 5
     text = "queue 'q' is paused, and retention may soon delete jobs that wait in it"
     assert node.after(2 * LONG_MS) == [("PAUSED_JOBS_EXPIRE", False, text)]
+
+
+BY_DEFAULT = {"retention_time_ms": 7 * DAY_MS, "explicit": frozenset({"retention_time:default"})}
+
+
+def with_waiting_job(config, days, node=None):
+    """Return a node, and the partition of its queue in which a job has waited for so long."""
+    node = node or Node()
+    topic = replace(node.topic, config=replace(node.topic.config, **config))
+    node.core.context.image = replace(node.image, topics={topic.topic_id: topic})
+    partition = node.queue().all_partitions()[0]
+    partition.end_offset, partition.next_append_time_ms = 1, 0
+    node.core.context.wall_ms = node.core.context.trusted_ms = int(days * DAY_MS)
+    return node, partition
+
+
+def reasons(node):
+    return [reason for reason, _, _ in node.after(2 * LONG_MS)]
+
+
+@pytest.mark.parametrize(
+    ("config", "quiet_days", "days"),
+    [
+        (BY_DEFAULT, 6.9, 7),
+        (BY_DEFAULT | {"retention_time_ms": 3_600_000}, 1.9, 2),
+        ({"retention_bytes": 1, "explicit": frozenset({"retention_bytes:default"})}, 3.9, 4),
+        ({"finished_retention_ms": 0}, 3.9, 4),
+    ],
+)
+def test_a_forgotten_queue_is_named_but_none_that_waits_for_the_night(config, quiet_days, days):
+    assert reasons(with_waiting_job(config, quiet_days)[0]) == []
+    text = f"queue 'q' has a job that has waited for {days} days, and no worker takes it"
+    assert with_waiting_job(config, days)[0].after(2 * LONG_MS) == [("QUEUE_FORGOTTEN", False, text)]
+
+
+@pytest.mark.parametrize("config", [{}, {"retention_time_ms": 90 * DAY_MS}, BY_DEFAULT | {"mirror": "m"}])
+def test_a_queue_that_keeps_no_records_is_not_forgotten(config):
+    assert reasons(with_waiting_job(config, 30)[0]) == []
+
+
+def test_a_queue_with_workers_is_forgotten_only_while_it_is_paused():
+    node, partition = with_waiting_job(BY_DEFAULT, 30)
+    (queue,) = node.core.queues.values()
+    queue.reads.activate(partition)
+    assert reasons(node) == []
+    queue.context.info = replace(queue.info, settings=queue.info.settings._replace(paused=True))
+    assert reasons(node) == ["QUEUE_FORGOTTEN"]  # and no job expires
+
+
+def test_a_new_queue_has_time_for_its_first_workers():
+    node = Node()
+    node.after()
+    with_waiting_job(BY_DEFAULT, 7, node)
+    assert reasons(node) == []
+    node.now_ms += 2 * DAY_MS
+    assert reasons(node) == ["QUEUE_FORGOTTEN"]
+
+
+def test_a_delayed_job_waits_only_from_when_it_is_due():
+    node, partition = with_waiting_job(BY_DEFAULT, 29)
+    entry = partition.entries[0] = Entry(partition, 0, 1, 0, 0, due_ms=30 * DAY_MS)
+    partition.cursor = partition.read_offset = 1
+    partition._enter(entry)
+    assert reasons(node) == []
+    node.core.context.trusted_ms = 31 * DAY_MS
+    partition.wake(entry)
+    assert reasons(node) == []
+    node.core.context.trusted_ms = 37 * DAY_MS
+    assert reasons(node) == ["QUEUE_FORGOTTEN"]

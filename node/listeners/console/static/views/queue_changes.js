@@ -98,7 +98,7 @@ export async function purgeQueue(queue, done) {
   }
   const typed = typedName(queue, "purge");
   const request = { queue, below: found.below };
-  const text = `This drops ${plural(Number(found.purged), "waiting job")}. Dead letters stay. Taken jobs may still be settled, but do not come again. The records stay, unless their topic has finished_retention_ms.`;
+  const text = `This drops ${plural(Number(found.purged), "waiting job")}. Dead letters stay. Taken jobs may still be settled, but do not come again. The records stay, unless their topic has finished_retention_ms or a default retention.`;
 
   /** Return how many jobs all purges of this queue have dropped. */
   async function purgedSoFar() {
@@ -137,7 +137,7 @@ export async function removeQueue(queue) {
   if (id === null) return;
   const open = onThisPage(go);
   const force = check("Delete it even if it has workers, leases or unwritten dead letters");
-  const text = "The queue forgets which jobs are settled, and its dead letters cannot be retried any more. Its default dead-letter topics are deleted. Its other topics stay, but a topic with finished_retention_ms no longer keeps records for it. A worker that calls again recreates it, with the default settings.";
+  const text = "The queue forgets which jobs are settled, and its dead letters cannot be retried any more. Its default dead-letter topics are deleted. Its other topics stay, but a topic with finished_retention_ms or a default retention no longer keeps records for it. A worker that calls again recreates it, with the default settings.";
   const { form } = confirmDelete("queue", queue, text, async (once) => {
     const request = { queue, force: force.querySelector("input").checked };
     const send = async () => {
