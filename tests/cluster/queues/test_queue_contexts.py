@@ -121,7 +121,8 @@ async def test_a_job_that_is_given_up_is_one_error(calm_cluster, caplog, how):
 
 
 async def test_a_last_lease_that_runs_out_is_an_error(calm_cluster, caplog):
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue, lease_ms=1000) as consumer:
+    briefly = {"lease_ms": 1000, "auto_extend_ms": 1}
+    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue, **briefly) as consumer:
         await queue.send(b"slow")
         polling = asyncio.create_task(anext(consumer))
         await until(lambda: errors(caplog))

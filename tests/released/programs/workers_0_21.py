@@ -57,7 +57,8 @@ async def case_jobs_that_have_lost_two_leases_run_side_by_side(name):
 
     together = asyncio.Barrier(3)
     await new_queue(name, *[b"job"] * together.parties, lease_ms=5000)
-    async with worker(name) as first, worker(name) as second, worker(name) as consumer:
+    briefly = {"auto_extend_ms": 1}
+    async with worker(name, **briefly) as first, worker(name, **briefly) as second, worker(name) as consumer:
         for silent in (first, second):
             await take(silent, together.parties)
         has(await consumer.process(handler, concurrency=together.parties), processed=together.parties)
