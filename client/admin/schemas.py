@@ -10,6 +10,7 @@ from penstock.client.checks import one_of
 from penstock.client.schemas.codec import Format
 from penstock.client.schemas.registry import NAMES, SchemaRegistryClient
 from penstock.client.schemas.schema import Schema, text_of
+from penstock.protocol.schemas.levels import DEFAULT_COMPATIBILITY
 from penstock.v1 import schema_service_pb2 as pb
 
 Compatibility: TypeAlias = Literal[
@@ -160,7 +161,7 @@ async def list_subjects(caller: AdminCaller, prefix: str, *, include_deleted: bo
             ),
             pb.ListSubjectsResponse,
         )
-        cluster_level = _LEVEL_NAMES.get(answer.compatibility, "backward")
+        cluster_level = _LEVEL_NAMES.get(answer.compatibility) or _LEVEL_NAMES[DEFAULT_COMPATIBILITY]
         subjects += [_subject(one, cluster_level) for one in answer.subjects]
         token = answer.next_page_token
         if not token:

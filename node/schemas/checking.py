@@ -48,6 +48,8 @@ class SchemaCheckWorker:
 
     def __init__(self) -> None:
         self._parsed: OrderedDict[tuple[int, str, tuple[ReferencedSchema, ...]], ParsedSchema] = OrderedDict()
+        self._characters = 0
+        """The length of all texts in `_parsed`."""
 
     def answer(self, task: pb.SchemaTask) -> pb.SchemaAnswer:
         """Answer one task."""
@@ -59,6 +61,7 @@ class SchemaCheckWorker:
             return pb.SchemaAnswer(invalid="the schema is nested too deeply")
         except MemoryError:
             self._parsed.clear()
+            self._characters = 0
             return pb.SchemaAnswer(invalid="the schema needs too much memory")
 
     def _answer(self, task: pb.SchemaTask) -> pb.SchemaAnswer:
@@ -97,10 +100,13 @@ class SchemaCheckWorker:
 
     def _parse(self, schema_type: int, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:
         key = (schema_type, text, tuple(references))
-        parsed = self._parsed.pop(key, None) or format_of(schema_type).parse(text, references)
-        self._parsed[key] = parsed
-        while sum(_characters(kept) for kept in self._parsed) > KEPT_CHARACTERS:
-            self._parsed.popitem(last=False)
+        if key in self._parsed:
+            self._parsed.move_to_end(key)
+            return self._parsed[key]
+        parsed = self._parsed[key] = format_of(schema_type).parse(text, references)
+        self._characters += _characters(key)
+        while self._characters > KEPT_CHARACTERS:
+            self._characters -= _characters(self._parsed.popitem(last=False)[0])
         return parsed
 
 

@@ -17,7 +17,8 @@ def export_page(
     """Return the page that a request asks for."""
     registry, size = image.schemas, 0
     page = pb.ExportSchemasResponse(
-        compatibility={"": registry.compatibility or pb.COMPATIBILITY_BACKWARD},  # type: ignore[dict-item]  # an enum's number
+        compatibility={"": registry.compatibility},  # type: ignore[dict-item]  # an enum's number
+        is_compatibility_named=bool(registry.compatibility),
         last_id=registry.last_schema_id,
         release_epoch=registry.release_epoch,
         metadata_version=image.version,

@@ -21,7 +21,13 @@ from penstock.node.schemas.checking import fingerprint
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.formats import NAMES
 from penstock.node.schemas.registrar import ATTEMPTS, SchemaRegistrar
-from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, check_subject, resolve
+from penstock.node.schemas.registry import (
+    SubmittedSchema,
+    UnresolvedSchemaReference,
+    check_subject,
+    compatibility_of,
+    resolve,
+)
 from penstock.protocol.compression import compress
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_IMPORTS, MAX_SCHEMAS_BYTES
@@ -138,7 +144,7 @@ class SchemaImporter:
             locked=registry.locked,
             free_bytes=max(0, MAX_SCHEMAS_BYTES - registry.stored_bytes),
             release_epoch=registry.release_epoch,
-            compatibility=registry.compatibility or pb.COMPATIBILITY_BACKWARD,  # type: ignore[arg-type]  # an enum's number
+            compatibility=compatibility_of(registry),  # type: ignore[arg-type]  # an enum's number
         )
 
     async def release(self, timeout_s: float) -> bool:

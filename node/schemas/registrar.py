@@ -34,11 +34,13 @@ from penstock.node.schemas.registry import (
     compatibility_of,
     find_version,
     mode_of,
+    named_compatibility,
     resolve,
     task_for,
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
+from penstock.protocol.printable import shell_word
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.machine import MAX_COMMAND_BYTES
@@ -120,12 +122,12 @@ class SchemaRegistration:
 class IncompatibleVersionError(SchemaRegistryError):
     """The schema may not become the next version."""
 
-    def __init__(self, subject: str, level: int, problems: Sequence[VersionIncompatibility]) -> None:
+    def __init__(self, subject: str, level: int, problems: Sequence[VersionIncompatibility], advice: str = "") -> None:
         name = v1.Compatibility.Name(level).removeprefix("COMPATIBILITY_")  # type: ignore[arg-type]  # one of them
         lines = [str(problem) for problem in problems[:MAX_NAMED_PROBLEMS]]
         more = len(problems) - len(lines)
         text = f"the schema is not {name} compatible with subject {subject!r}: " + "; ".join(lines)
-        super().__init__(RegistryErrorKind.INCOMPATIBLE, text + (f"; and {more} more" if more > 0 else ""))
+        super().__init__(RegistryErrorKind.INCOMPATIBLE, text + (f"; and {more} more" if more > 0 else "") + advice)
         self.problems = tuple(problems)
 
 
@@ -249,15 +251,32 @@ class SchemaRegistrar:
         _check_size(asked.draft)
         references = await self.read(lambda registry: resolve(registry, asked.draft))
         level = compatibility_of(self.registry, asked.subject)
+        if only is None and await self.find(asked) is not None:  # to register it again would succeed
+            return [], level
         try:
             targets = await self.read(lambda registry: comparisons(registry, asked.subject, level, only))
         except SchemaRegistryError as error:
             if only != LATEST or error.refusal is not RegistryErrorKind.UNKNOWN_SUBJECT:
                 raise
             targets = []
-        answer = await self._run(task_for(self.registry, asked.draft, references, targets), asked.normalize)
-        _check_flaw(answer)
-        return _incompatibilities(answer, targets), level
+        registry = self.registry
+        _check_flaw(await self._run(task_for(registry, asked.draft, references), asked.normalize))
+        return await self._compare(registry, asked, references, targets), level
+
+    async def _compare(
+        self,
+        registry: SchemaRegistryImage,
+        asked: SchemaRegistration,
+        references: Sequence[metadata.StoredReference],
+        targets: Sequence[CompatibilityTarget],
+    ) -> list[VersionIncompatibility]:
+        """Compare a schema with versions, in as many tasks as that takes, until one of them finds problems."""
+        while targets:
+            task = task_for(registry, asked.draft, references, targets)
+            if problems := _incompatibilities(await self._run(task, asked.normalize), targets):
+                return problems
+            targets = targets[len(task.comparisons) :]
+        return []
 
     # ---- changes
 
@@ -327,12 +346,12 @@ class SchemaRegistrar:
             raise SchemaRegistryError(RegistryErrorKind.READ_ONLY, f"subject {registration.subject!r}: {text}")
         level = compatibility_of(registry, registration.subject)
         targets = comparisons(registry, registration.subject, level)
-        if is_import or not targets:
+        if is_import or not (problems := await self._compare(registry, registration, references, targets)):
             return
-        answer = await self._run(task_for(registry, registration.draft, references, targets), registration.normalize)
-        problems = _incompatibilities(answer, targets)
-        if problems:
-            raise IncompatibleVersionError(registration.subject, level, problems)
+        reads_latest = problems[0].version != targets[0].version.version
+        is_by_default = reads_latest and not named_compatibility(registry, registration.subject)
+        advice = _older_versions_advice(registration.subject) if is_by_default else ""
+        raise IncompatibleVersionError(registration.subject, level, problems, advice)
 
     async def delete(
         self, subject: str, versions: Sequence[SubjectVersionInfo], timeout_s: float, *, permanent: bool = False
@@ -369,6 +388,11 @@ class SchemaRegistrar:
         if refusal is None:
             raise PenstockError(Reason.INTERNAL, result.detail)
         raise SchemaRegistryError(refusal, result.detail)
+
+
+def _older_versions_advice(subject: str) -> str:
+    command = f"penstock schema set-compatibility backward --subject={shell_word(subject)}"
+    return f". It does read the latest version. If no consumer will read the older records with it, run `{command}`"
 
 
 def _check_size(draft: SubmittedSchema) -> None:

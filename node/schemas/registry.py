@@ -7,6 +7,7 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.internal.v1 import schemas_pb2 as pb
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.protocol.limits import MAX_SCHEMA_REFERENCES, MAX_SUBJECT_NAME
+from penstock.protocol.schemas.levels import DEFAULT_COMPATIBILITY
 from penstock.raft.metadata.schemas import SchemaInfo, SchemaRegistryImage, SubjectInfo, SubjectVersionInfo
 from penstock.v1 import schema_service_pb2 as v1
 
@@ -27,8 +28,10 @@ _TRANSITIVE = {
     v1.COMPATIBILITY_FORWARD_TRANSITIVE,
     v1.COMPATIBILITY_FULL_TRANSITIVE,
 }
-MAX_COMPARED = 20_000
-"""The maximum number of schemas in the comparisons of one task. Collecting them blocks the event loop."""
+TASK_SCHEMAS = 2_000
+"""A task's comparisons end with the one that reaches this many schemas. Collecting them blocks the event loop."""
+TASK_BYTES = 1024 * 1024
+"""They also end at this much text, so that no number of versions uses up the processor time of a task."""
 LATEST = 0
 """The version number that stands for a subject's highest version."""
 
@@ -63,11 +66,15 @@ def check_subject(subject: str) -> None:
 # ---- rules
 
 
-def compatibility_of(registry: SchemaRegistryImage, subject: str) -> int:
-    """Return the compatibility level that applies to a subject."""
+def compatibility_of(registry: SchemaRegistryImage, subject: str = "") -> int:
+    """Return the compatibility level that applies to a subject, or to all those that have none of their own."""
+    return named_compatibility(registry, subject) or DEFAULT_COMPATIBILITY
+
+
+def named_compatibility(registry: SchemaRegistryImage, subject: str) -> int:
+    """Return the level that somebody has set for a subject or for the registry, or 0."""
     subject_info = registry.subjects.get(subject)
-    subject_level = subject_info.compatibility if subject_info is not None else 0
-    return subject_level or registry.compatibility or v1.COMPATIBILITY_BACKWARD
+    return (subject_info.compatibility if subject_info is not None else 0) or registry.compatibility
 
 
 def mode_of(registry: SchemaRegistryImage, subject: str) -> int:
@@ -245,24 +252,24 @@ def task_for(
     references: Sequence[metadata.StoredReference],
     others: Sequence[CompatibilityTarget] = (),
 ) -> pb.SchemaTask:
-    """Return the task of parsing a schema and comparing it with versions of its type."""
+    """Return the task of parsing a schema, and comparing it with the first of `others`: as many as fit, or one."""
     task = pb.SchemaTask(
         type=draft.type,
         text=draft.text,
         references=references,
         used=used_schemas(registry, [(ref.name, ref.schema_id) for ref in references]),
     )
-    compared = 0
+    schema_count = text_bytes = 0
     for version, backward, forward in others:
         schema = registry.schemas[version.schema_id]
         used = used_schemas(registry, [(ref.name, ref.schema_id) for ref in schema.references])
-        compared += 1 + len(used)
-        if compared > MAX_COMPARED:
-            text = f"the schema must be compared with more than {MAX_COMPARED} schemas, those included that others use"
-            raise SchemaRegistryError(RegistryErrorKind.FULL, text)
         task.comparisons.add(
             schema_id=schema.schema_id, type=schema.type, used=used, backward=backward, forward=forward
         )
+        schema_count += 1 + len(used)
+        text_bytes += schema.stored.text_bytes + sum(registry.schemas[one.schema_id].stored.text_bytes for one in used)
+        if schema_count >= TASK_SCHEMAS or text_bytes >= TASK_BYTES:
+            break
     for schema_id in _named(task):
         record = registry.schemas[schema_id].stored
         task.texts[schema_id].text = record.text

@@ -166,6 +166,21 @@ async def test_another_client_reads_the_schema_by_the_id_in_the_record(
     assert fastavro.schemaless_reader(io.BytesIO(value[5:]), json.loads(schema)) == ORDER
 
 
+def test_a_serializer_writes_nothing_that_a_new_consumer_could_not_read(registry: SchemaRegistryClient) -> None:
+    context = SerializationContext(f"orders-{uuid.uuid4()}", MessageField.VALUE)
+    with_default = AVRO.replace("]}", ', {"name": "unit", "type": "string", "default": "kg"}]}')
+    oldest = AvroSerializer(registry, AVRO)(ORDER, context)
+    AvroSerializer(registry, with_default)(ORDER, context)
+    for refused in (
+        with_default.replace(', "default": "kg"', ""),
+        with_default.replace('"long"', '{"type": "long", "logicalType": "timestamp-millis"}'),
+    ):
+        with pytest.raises(SchemaRegistryError) as caught:
+            AvroSerializer(registry, refused)(ORDER | {"unit": "g"}, context)
+        assert caught.value.http_status_code == 409
+    assert AvroDeserializer(registry, with_default)(oldest, context) == ORDER | {"unit": "kg"}
+
+
 def test_the_client_for_the_registry(registry: SchemaRegistryClient) -> None:
     subject = f"a/ä {uuid.uuid4()}"
     schema = Schema(AVRO, "AVRO")

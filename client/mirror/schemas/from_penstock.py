@@ -5,7 +5,7 @@ from collections.abc import Callable
 from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
-from penstock.client.mirror.schemas.contents import RegistryContents
+from penstock.client.mirror.schemas.contents import RegistryContents, unless_default
 from penstock.client.mirror.schemas.writer import SchemaPlan, SchemaWriter
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import schema_service_pb2 as pb
@@ -83,6 +83,8 @@ class PenstockSchemaCopier:
                 f"the mirror's user may not read {page.hidden_subjects} of the source's subjects, whose schemas "
                 "records may name: allow it READ on `subject:*` there"
             )
+        if "" in page.compatibility and not page.is_compatibility_named:
+            page.compatibility[""] = unless_default(page.compatibility[""])
         contents = self._contents
         is_same = (page.last_id, page.release_epoch) == (contents.last_id, contents.release_epoch)
         if page.versions or not is_same or not page.compatibility.items() <= contents.compatibility.items():

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote, unquote
 
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.schemas.contents import RegistryContents, VersionKey, key_of
+from penstock.client.mirror.schemas.contents import RegistryContents, VersionKey, key_of, unless_default
 from penstock.client.mirror.schemas.registry_answers import (
     LATEST,
     ListedVersion,
@@ -37,6 +37,10 @@ LISTINGS = 5
 PARALLEL_REQUESTS = 4
 NAMED_CONTEXTS = 10
 _OTHER_CONTEXT = ":."
+_STRICTER_DEFAULT = (
+    "the source's default level BACKWARD is not copied: here a new schema must read all earlier versions. To keep it, "
+    "run `penstock schema set-compatibility backward --default` after the promotion"
+)
 _IGNORED_SETTINGS = ("alias", "normalize", "compatibilityGroup", "defaultRuleSet", "overrideRuleSet")
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -192,7 +196,9 @@ class RegistryReader:
         config = of_type(answer or {}, dict, "a configuration")
         level = level_of(config)
         if level or subject:
-            into.compatibility[subject] = level
+            into.compatibility[subject] = level if subject else unless_default(level)
+        if level and not into.compatibility[subject]:
+            into.notes[_STRICTER_DEFAULT] = None
         if ignored := [key for key in _IGNORED_SETTINGS if config.get(key)]:
             into.notes[f"{name} has settings that are not copied: {', '.join(ignored)}"] = None
 

@@ -25,6 +25,7 @@ from penstock.client.mirror.schemas.contents import (
     with_references,
 )
 from penstock.protocol.printable import printable
+from penstock.protocol.schemas.levels import DEFAULT_COMPATIBILITY
 from penstock.v1 import schema_service_pb2 as pb
 
 log = logging.getLogger("penstock.client")
@@ -267,7 +268,7 @@ def _registry_notes(source: RegistryContents, target: pb.ImportSchemasResponse) 
         yield _PROMOTED
         return
     yield "the registry here takes no new schemas from programs until `penstock mirror promote --schemas`"
-    level = source.compatibility.get("", target.compatibility)
+    level = source.compatibility.get("", target.compatibility) or DEFAULT_COMPATIBILITY
     if level != target.compatibility:
         before, after = (
             pb.Compatibility.Name(one).removeprefix("COMPATIBILITY_") for one in (target.compatibility, level)

@@ -2,6 +2,8 @@
 
 A reader resolves the first branch of its union that matches, and what matches is decided without looking into records.
 So no pair of types depends on a choice made elsewhere: each pair is compared once, in a queue instead of by recursion.
+
+Unlike in the specification, types that match must also have the same logical type: a date is no number of milliseconds.
 """
 
 from collections import deque
@@ -19,6 +21,7 @@ from penstock.protocol.schemas.avro_types import (
     AvroUnion,
     Type,
     decimal_of,
+    logical_type_of,
 )
 
 # ---- matching types
@@ -77,7 +80,7 @@ class UnionBranchIndex:
                     self._named.setdefault(name, []).append(branch)
 
     def first_match(self, writer: Type) -> Type | None:
-        """Return the first branch that matches; a type of the very same name goes first, as in Avro's Java library."""
+        """Return the first branch that matches; one of the same name or kind goes first, as in Avro's Java library."""
         matching = [branch for branch in self._candidates(writer) if mismatch(branch, writer) is None]
         if isinstance(writer, AvroRecord | AvroEnum | AvroFixed):
             same_named = (
@@ -87,7 +90,7 @@ class UnionBranchIndex:
             )
             if (found := next(same_named, None)) is not None:
                 return found
-        return min(matching, key=lambda branch: self._indexes[id(branch)], default=None)
+        return min(matching, key=lambda branch: (branch.kind != writer.kind, self._indexes[id(branch)]), default=None)
 
     def _candidates(self, writer: Type) -> Iterator[Type]:
         if isinstance(writer, AvroRecord | AvroEnum | AvroFixed):
@@ -158,6 +161,9 @@ class _AvroCompatibilityCheck:
             self._resolve_branch(path, reader, writer)
         elif (why := mismatch(reader, writer)) is not None:
             self._add(path, *why)
+        elif (read := logical_type_of(reader)) != (written := logical_type_of(writer)):
+            message = f"The writer's {written or shown(writer)} cannot be read as {read or shown(reader)}"
+            self._add(path, "logical_type_mismatch", message)
         elif isinstance(reader, AvroArrayOrMap) and isinstance(writer, AvroArrayOrMap):
             self._later(path + ("[]" if reader.kind == "array" else "{}"), reader.items, writer.items)
         elif isinstance(reader, AvroEnum) and isinstance(writer, AvroEnum):

@@ -10,6 +10,7 @@ from penstock.node.schemas.exporting import export_page, version_message
 from penstock.node.schemas.importing import SchemaImporter, draft_of
 from penstock.node.schemas.registrar import SchemaRegistrar, SchemaRegistration
 from penstock.node.schemas.registry import (
+    compatibility_of,
     schema_of,
     subject_of,
     to_delete,
@@ -86,7 +87,7 @@ class SchemaService(services.SchemaServiceServicer):
                 _subject_message(registry, registry.subjects[name], request.include_deleted) for name in page_names
             ],
             next_page_token=token,
-            compatibility=registry.compatibility or pb.COMPATIBILITY_BACKWARD,  # type: ignore[arg-type]  # an enum's number
+            compatibility=compatibility_of(registry),  # type: ignore[arg-type]  # an enum's number
         )
 
     async def CheckSchema(self, request: pb.CheckSchemaRequest, context: Context) -> pb.CheckSchemaResponse:  # noqa: N802

@@ -697,6 +697,7 @@ class ExportSchemasResponse(_message.Message):
     RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    IS_COMPATIBILITY_NAMED_FIELD_NUMBER: _builtins.int
     has_more: _builtins.bool
     """the next page begins after the last of the versions"""
     hidden_subjects: _builtins.int
@@ -707,6 +708,8 @@ class ExportSchemasResponse(_message.Message):
     """rises with ReleaseSchemas, and follows that of a mirror's source"""
     metadata_version: _builtins.int
     cluster_uuid: _builtins.str
+    is_compatibility_named: _builtins.bool
+    """Whether somebody has set the cluster's level. If not, it is UNSPECIFIED above, or BACKWARD at nodes before 0.23."""
     @_builtins.property
     def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
         """by subject and version, the deleted ones included"""
@@ -726,10 +729,11 @@ class ExportSchemasResponse(_message.Message):
         release_epoch: _builtins.int = ...,
         metadata_version: _builtins.int = ...,
         cluster_uuid: _builtins.str = ...,
+        is_compatibility_named: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "compatibility", b"compatibility", "has_more", b"has_more", "hidden_subjects", b"hidden_subjects", "last_id", b"last_id", "metadata_version", b"metadata_version", "release_epoch", b"release_epoch", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "compatibility", b"compatibility", "has_more", b"has_more", "hidden_subjects", b"hidden_subjects", "is_compatibility_named", b"is_compatibility_named", "last_id", b"last_id", "metadata_version", b"metadata_version", "release_epoch", b"release_epoch", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

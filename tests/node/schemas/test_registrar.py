@@ -6,6 +6,7 @@ import gc
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.schemas import registry
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.registrar import SchemaRegistration
 from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, to_delete, version_of
@@ -75,6 +76,7 @@ async def test_levels(node: SchemaNode, level: int, wider: bool, narrower: bool)
 
 
 async def test_only_transitive_levels_look_at_all_versions(node: SchemaNode) -> None:
+    await node.configure(compatibility=v1.COMPATIBILITY_BACKWARD)
     await node.register("a", record("x"))
     await node.register("a", record("x", "y="))
     await node.register("a", record("x", "y"))  # the latest has y, so its readers need no default
@@ -84,6 +86,52 @@ async def test_only_transitive_levels_look_at_all_versions(node: SchemaNode) -> 
     assert "version 3" not in error.message
     await node.configure("a", compatibility=0)
     assert await node.register("a", record("y")) == (4, 4)
+
+
+async def test_by_default_a_schema_must_read_all_earlier_versions(node: SchemaNode) -> None:
+    await node.register("a", record("x"))
+    await node.register("a", record("x", "y="))
+    error = await refusal(node, "a", record("x", "y"))
+    assert "version 1: y" in error.message
+    assert "`penstock schema set-compatibility backward --subject=a`" in error.message
+    assert "set-compatibility" not in (await refusal(node, "a", record("x", "z"))).message
+    await node.configure("a", compatibility=v1.COMPATIBILITY_BACKWARD)
+    assert await node.register("a", record("x", "y")) == (3, 3)
+
+
+async def test_a_version_that_the_former_default_has_let_in_stays_accepted(node: SchemaNode) -> None:
+    await node.configure(compatibility=v1.COMPATIBILITY_BACKWARD)
+    texts = [record("x"), record("x", "y="), record("x", "y")]
+    registered = [await node.register("a", text) for text in texts]
+    await node.configure(compatibility=0)
+    for text, expected in zip(texts, registered, strict=True):
+        assert await node.register("a", f"{text}\n") == expected
+        asked = SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, text))
+        assert (await node.registrar.check(asked))[0] == []
+
+
+async def test_a_protobuf_number_is_not_used_again_with_another_type(node: SchemaNode) -> None:
+    async def register(field: str) -> None:
+        text = f'syntax = "proto3"; message Payment {{ int64 id = 1; {field} }}'
+        await node.registrar.register(SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_PROTOBUF, text)), 1.0)
+
+    await register("int64 coupon = 2;")
+    await register("")
+    with pytest.raises(SchemaRegistryError, match="version 1"):
+        await register("sint64 refund = 2;")
+
+
+@pytest.mark.parametrize(("limit", "value"), [("TASK_SCHEMAS", 2), ("TASK_BYTES", 200)])
+async def test_a_long_history_is_compared_in_several_tasks(
+    node: SchemaNode, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(registry, limit, value)
+    await node.register("a", record("x"))
+    for number in range(6):
+        await node.register("a", record("x", "y=", f"f{number}="))
+    before = node.tasks
+    assert "version 1: y" in (await refusal(node, "a", record("x", "y"))).message
+    assert node.tasks - before == 1 + 4
 
 
 async def test_a_version_that_comes_between_check_and_command_is_compared_with(node: SchemaNode) -> None:
@@ -230,7 +278,7 @@ async def test_check_says_what_would_be_refused_and_changes_nothing(node: Schema
     asked = SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("y")))
     problems, level = await node.registrar.check(asked)
     assert [(problem.version, problem.forward) for problem in problems] == [(1, False)]
-    assert level == v1.COMPATIBILITY_BACKWARD
+    assert level == v1.COMPATIBILITY_BACKWARD_TRANSITIVE
     assert await node.registrar.check(asked, only=1) == (problems, level)
     unknown = SchemaRegistration("b", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("y")))
     assert (await node.registrar.check(unknown))[0] == []

@@ -162,14 +162,14 @@ async def test_references(rest: Rest) -> None:
 
 
 async def test_rules(rest: Rest) -> None:
-    assert await rest.ok("GET", "/config") == {"compatibilityLevel": "BACKWARD"}
+    assert await rest.ok("GET", "/config") == {"compatibilityLevel": "BACKWARD_TRANSITIVE"}
     assert await rest.ok("PUT", "/config", {"compatibility": "full"}) == {"compatibility": "FULL"}
     assert await rest.ok("PUT", "/config/a", {"compatibility": "NONE"}) == {"compatibility": "NONE"}
     assert await rest.ok("GET", "/config/a") == {"compatibilityLevel": "NONE"}
     assert await rest.ok("GET", "/config/b?defaultToGlobal=true") == {"compatibilityLevel": "FULL"}
     assert await rest.ok("DELETE", "/config/a") == {"compatibilityLevel": "NONE"}
     assert await rest.ok("DELETE", "/config") == {"compatibilityLevel": "FULL"}
-    assert await rest.ok("GET", "/config") == {"compatibilityLevel": "BACKWARD"}
+    assert await rest.ok("GET", "/config") == {"compatibilityLevel": "BACKWARD_TRANSITIVE"}
     assert await rest.code("PUT", "/config", {"compatibility": "FULL", "alias": "b"}) == (422, 42205)
     assert await rest.ok("GET", "/mode") == {"mode": "READWRITE"}
     await rest.add("a", INT)

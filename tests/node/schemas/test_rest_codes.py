@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.schemas import registry
 from penstock.node.schemas.checking import SchemaCheckWorker
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.registry import version_of
@@ -114,7 +113,6 @@ async def test_each_route_answers_the_codes_that_are_documented(monkeypatch: pyt
     for is_full in (False, True):
         if is_full:
             monkeypatch.setattr(apply_schemas, "MAX_SCHEMA_SUBJECTS", 1)
-            monkeypatch.setattr(registry, "MAX_COMPARED", 0)
         for route in ROUTES:
             for error in await refusals(image, checker, *route):
                 found.setdefault(route, set()).add(code_of(error).code)

@@ -104,7 +104,7 @@ async def case_a_class_is_registered_as_avro_and_changes_backward(name):
         await producer.send_and_wait(name, Order("Ada"))
     async with Admin(BOOTSTRAP) as admin:
         has(await admin.get_schema(f"{name}-value"), format="avro", version=1)
-        has(await admin.list_subjects(name), compatibility="backward")
+        has(await admin.list_subjects(name), compatibility="backward_transitive" if is_since(0, 23) else "backward")
     larger = make_dataclass("Order", [("customer", str), ("amount", int)])
     async with Producer(BOOTSTRAP, value_schema=larger) as producer:
         with raises(IncompatibleSchemaError, PenstockError):

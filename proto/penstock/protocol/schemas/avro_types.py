@@ -114,6 +114,25 @@ def decimal_of(type_: Type) -> tuple[int, int] | None:
     return precision, scale
 
 
+_LOGICAL_KINDS = {
+    **dict.fromkeys(("date", "time-millis"), ("int",)),
+    **{f"{zone}timestamp-{unit}": ("long",) for zone in ("", "local-") for unit in ("millis", "micros", "nanos")},
+    "time-micros": ("long",),
+    "uuid": ("string", "fixed"),
+    "duration": ("fixed",),
+    "big-decimal": ("bytes",),
+}
+"""The logical types of the Avro specification 1.12 other than `decimal`, and the types that each can annotate."""
+
+
+def logical_type_of(type_: Type) -> str | None:
+    """Return the name of a type's logical type. An unknown or invalid one counts as none, as in the specification."""
+    if decimal_of(type_) is not None:
+        return "decimal"
+    name = type_.attributes.get("logicalType") if isinstance(type_, AvroPrimitive | AvroFixed) else None
+    return name if isinstance(name, str) and type_.kind in _LOGICAL_KINDS.get(name, ()) else None
+
+
 def _digits(size: int) -> int:
     """Return how many decimal digits fit into a signed number of that many bytes."""
     return int((8 * size - 1) * 0.30102999566398120)

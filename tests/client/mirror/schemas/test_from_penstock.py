@@ -77,7 +77,7 @@ async def test_a_plan_counts_and_changes_nothing(source, target):
     before = target.world.image
     plan = await PenstockSchemaCopier(source, target).plan()
     assert (plan.subjects, plan.versions, plan.schemas, plan.new_versions, plan.conflicts) == (5, 6, 5, 6, ())
-    assert "changes from BACKWARD to NONE" in plan.notes[-1]
+    assert "changes from BACKWARD_TRANSITIVE to NONE" in plan.notes[-1]
     assert target.world.image is before
 
 
@@ -292,3 +292,26 @@ async def test_a_source_without_a_controller_is_unavailable_for_now(source, targ
     source.registrar._barrier = refuse
     with pytest.raises(SourceUnavailableError, match="no leader"):
         await PenstockSchemaCopier(source, target).copy()
+
+
+@pytest.mark.parametrize("level", [0, pb.COMPATIBILITY_BACKWARD, pb.COMPATIBILITY_BACKWARD_TRANSITIVE])
+async def test_the_level_of_the_registry_is_copied_only_if_it_was_named(source, target, level):
+    await source.configure(compatibility=level)
+    await target.configure(compatibility=pb.COMPATIBILITY_BACKWARD)  # as a mirror before 0.23 has left it
+    await PenstockSchemaCopier(source, target).copy()
+    assert target.image.compatibility == level
+
+
+@pytest.mark.parametrize(("told", "copied"), [(pb.COMPATIBILITY_BACKWARD, 0), (pb.COMPATIBILITY_FULL,) * 2])
+async def test_the_default_of_an_older_source_is_not_copied(source, target, monkeypatch, told, copied):
+    export = source.export_schemas
+
+    async def export_as_before(request):
+        page = await export(request)
+        page.ClearField("is_compatibility_named")
+        return page
+
+    await source.configure(compatibility=told)
+    monkeypatch.setattr(source, "export_schemas", export_as_before)
+    await PenstockSchemaCopier(source, target).copy()
+    assert target.image.compatibility == copied

@@ -179,10 +179,11 @@ async def test_what_cannot_move_as_it_is_is_named_once_and_keeps_its_id(source, 
     await copier.copy()
     await copier.copy_after_a_whole_reading()
     assert (plan.conflicts, list(plan.notes[:-1])) == ((), copier.told)
-    expected = ["data contract", "other contexts", "'broken' (schema 1) is copied unchecked"]
+    expected = ["data contract", "BACKWARD is not copied", "other contexts", "'broken' (schema 1) is copied unchecked"]
     expected += [f"(schema {number}) is left out" for number in (3, 4, 5, 6)]
     assert all(part in told and told.isprintable() for part, told in zip(expected, copier.told, strict=True))
     assert {n: one.text for n, one in copier.target.image.schemas.items()} == {1: '{"type": "nothing"}', 2: fixed(2)}
+    assert copier.target.image.compatibility == 0
     assert await copier.target.register("broken", '{"type": "nothing"}') == (1, 1)
     await release_schemas(copier.target)
     assert (await copier.target.register("new", fixed(9)))[0] > 6

@@ -49,6 +49,7 @@ def tree(*fields):
 
 # name: old schema, new schema, BACKWARD (the new one reads old data), FORWARD (the old one reads new data).
 # What is refused has the path and the rule that the refusal names.
+LOGICAL = ("", "logical_type_mismatch")
 OK = None
 CHANGES = {
     "nothing changes": (record("id"), record("id"), OK, OK),
@@ -151,9 +152,9 @@ CHANGES = {
         ("", "decimal_mismatch"),
         ("", "decimal_mismatch"),
     ),
-    "a decimal becomes plain bytes": (decimal(4, 2), "bytes", OK, OK),
+    "a decimal becomes plain bytes": (decimal(4, 2), "bytes", LOGICAL, LOGICAL),
     "a decimal that is none changes": (decimal(2, 4), decimal(2, 5), OK, OK),
-    "a logical type is added": ("long", {"type": "long", "logicalType": "timestamp-millis"}, OK, OK),
+    "a logical type is added": ("long", {"type": "long", "logicalType": "timestamp-millis"}, LOGICAL, LOGICAL),
     "doc and order change": (record("id", doc="An order"), record("id", doc="A sale"), OK, OK),
 }
 
@@ -165,3 +166,34 @@ def test_a_change_is_compatible_or_names_path_and_rule(name):
     old, new = (avro.parse(json.dumps(schema), ()) for schema in (old, new))
     assert [(problem.path, problem.rule) for problem in avro.problems(new, old)] == ([backward] if backward else [])
     assert [(problem.path, problem.rule) for problem in avro.problems(old, new)] == ([forward] if forward else [])
+
+
+def logical(name, kind="long"):
+    return {"type": kind, "logicalType": name}
+
+
+DATE, MILLIS = logical("date", "int"), logical("timestamp-millis")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_refused"),
+    [
+        (DATE, MILLIS, True),
+        ("long", MILLIS, True),
+        (MILLIS, "long", True),
+        (MILLIS, logical("timestamp-micros"), True),
+        (MILLIS, logical("local-timestamp-millis"), True),
+        ("string", logical("uuid", "string"), True),
+        ("bytes", decimal(9, 2), True),
+        (["null", DATE], ["null", MILLIS], True),
+        ("long", [MILLIS, "double"], True),
+        (MILLIS, ["null", MILLIS], False),
+        (["long", DATE], ["long", DATE], False),
+        ("int", logical("a-vendors-own"), False),
+        ("int", logical("date", "long"), False),
+    ],
+)
+def test_a_value_keeps_its_logical_type(old, new, is_refused):
+    reader, writer = (AvroFormat().parse(json.dumps(record(("at", one))), ()) for one in (new, old))
+    found = [(one.path, one.rule) for one in AvroFormat().problems(reader, writer)]
+    assert found == [("at", "logical_type_mismatch")] * is_refused
