@@ -23,6 +23,7 @@ Operation: TypeAlias = Literal[
     "describe_configs",
     "alter_configs",
     "idempotent_write",
+    "read_users",
 ]
 """An operation on a resource. docs/security.md says which call needs which."""
 ResourceType: TypeAlias = Literal["topic", "group", "transactional_id", "subject", "cluster"]
@@ -158,6 +159,7 @@ OPERATIONS: dict[Operation, "pb.Operation.ValueType"] = {
     "describe_configs": pb.OPERATION_DESCRIBE_CONFIGS,
     "alter_configs": pb.OPERATION_ALTER_CONFIGS,
     "idempotent_write": pb.OPERATION_IDEMPOTENT_WRITE,
+    "read_users": pb.OPERATION_READ_USERS,
 }
 RESOURCE_TYPES: dict[ResourceType, "pb.ResourceType.ValueType"] = {
     "topic": pb.RESOURCE_TYPE_TOPIC,

@@ -1056,7 +1056,7 @@ class Admin:
         )
 
     async def delete_user(self, name: str) -> None:
-        """Delete a user with its password and tokens. ACLs that name it stay.
+        """Delete a user with its password, its tokens, and the ACLs that allow it something. Its denials stay.
 
         Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
         """

@@ -793,7 +793,7 @@ class Admin(BlockingClient):
         )
 
     def delete_user(self, name: str) -> None:
-        """Delete a user with its password and tokens. ACLs that name it stay.
+        """Delete a user with its password, its tokens, and the ACLs that allow it something. Its denials stay.
 
         Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
         """

@@ -10,6 +10,7 @@ import ipaddress
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass, replace
+from itertools import product
 from typing import NamedTuple
 
 from penstock.client.admin import Admin
@@ -136,7 +137,9 @@ async def _copy(
     new = [acl for acl in plan.acls if acl not in existing]
     _check_room(existing, new)
     notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
-    if not validate_only:
+    if validate_only:
+        notes += unread_notes([*existing, *new], names.values())
+    else:
         await _add(target, new)
     counts = len(new), len(plan.acls) - len(new), plan.left_out + len(unsupported_notes)
     return AclCopy(*counts, tuple(map(printable, notes)), tuple(map(acl_text, new)), plan.acls)
@@ -296,7 +299,8 @@ def plan_acls(
     """
     unmirrored_topics = set(present) - set(names.values())
     later = replace(later, left_out={*later.left_out, *unmirrored_topics})
-    source, renaming = sorted(set(with_inherited(found, names)), key=astuple), TopicRenaming(names, later)
+    source = sorted({_with_same_meaning(acl, here) for acl in with_inherited(found, names)}, key=astuple)
+    renaming = TopicRenaming(names, later)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
     # `allowing`, `denying` and `copied` map each ACL of the source to its translations.
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
@@ -481,6 +485,18 @@ def limits(denying: Acl, allowing: Acl) -> bool:
     return names_overlap and (denying.operation == "all" or allowing.operation in operations)
 
 
+def _with_same_meaning(acl: Acl, here: Collection[Acl]) -> Acl:
+    """Return an ACL of the cluster in a form that means at every version of Penstock what it means at Kafka.
+
+    READ on the cluster only implies DESCRIBE there, but shows the hashes at nodes before 0.23.
+    """
+    if acl.resource_type != "cluster" or acl in here:
+        return acl
+    if acl.prefixed and CLUSTER_NAME.startswith(acl.resource_name):
+        acl = replace(acl, resource_name=CLUSTER_NAME, prefixed=False)
+    return replace(acl, operation="describe") if acl.operation == "read" and not acl.denies else acl
+
+
 def _why_not_allowed(acl: Acl) -> str | None:
     if acl.resource_type == "cluster" and acl.operation in {"all", "alter"}:
         return (
@@ -489,6 +505,8 @@ def _why_not_allowed(acl: Acl) -> str | None:
         )
     if acl.resource_type == "cluster" and acl.operation == "cluster_action":
         return "it is for the source's brokers"
+    if acl.operation == "read_users":
+        return "it would show this cluster's password hashes. If that is meant, add it with `penstock acl add`"
     return None
 
 
@@ -500,7 +518,7 @@ def _problem(acl: Acl) -> str | None:
         return "its operation or its type of resource does not exist here"
     if not 0 < len(acl.resource_name) <= MAX_USER_NAME:
         return f"names of resources here have 1 to {MAX_USER_NAME} characters"
-    if acl.resource_type == "cluster" and (acl.prefixed or acl.resource_name != CLUSTER_NAME):
+    if acl.resource_type == "cluster" and acl.resource_name != CLUSTER_NAME:
         return f"the only name of the cluster here is {CLUSTER_NAME!r}"
     try:
         if acl.host != ANY:
@@ -515,6 +533,26 @@ def _for_certificates(acl: Acl) -> Iterator[Acl]:
     yield acl
     if (match := _COMMON_NAME.fullmatch(acl.principal)) and match[1] != "ANONYMOUS":
         yield replace(acl, principal=f"User:{match[1]}")
+
+
+def unread_notes(acls: Iterable[Acl], topics: Iterable[str]) -> list[str]:
+    """Name the topics that no ACL lets anybody read. Kafka may have opened them to all for that very reason."""
+    reading = [acl for acl in acls if acl.resource_type == "topic" and acl.operation in {"read", "all"}]
+    by_topic: dict[str, list[Acl]] = {name: [] for name in topics}
+    for acl in spelled_out(reading, by_topic):
+        by_topic[acl.resource_name].append(acl)
+    unread = [name for name, its_acls in by_topic.items() if not _admits_somebody(its_acls)]
+    text = (
+        f"only administrators may read these topics here, since no ACL allows it: {listed(unread)}. If the source "
+        "has allow.everyone.if.no.acl.found, add ACLs for their programs, and for their groups, before they move"
+    )
+    return [text] if unread else []
+
+
+def _admits_somebody(acls: Collection[Acl]) -> bool:
+    """Return whether one of the ACLs for a resource allows something that the others do not deny altogether."""
+    denied = {(acl.principal, acl.host) for acl in acls if acl.denies}
+    return any(denied.isdisjoint(product((acl.principal, ANYONE), (acl.host, ANY))) for acl in acls if not acl.denies)
 
 
 def _write_denial_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:

@@ -90,6 +90,10 @@ class AclInfo(NamedTuple):
             return name.startswith(self.resource_name)
         return self.resource_name in (name, ANY)
 
+    def is_grant_to(self, user: str) -> bool:
+        """Return whether the ACL allows something to this one user, and so ends with it."""
+        return not self.denies and self.principal == f"User:{user}" != ANYONE
+
 
 @dataclass(frozen=True, slots=True)
 class AccessControlImage:

@@ -127,6 +127,12 @@ QUEUE_ORDER_LEVEL = 26
 KEY_REQUEST_LEVEL = 26
 """First feature level at which the stamp of an append by key stands for its request id together with its key."""
 
+READ_USERS_LEVEL = 26
+"""Once all nodes support this level, the hashes of passwords and tokens need READ_USERS, whatever the cluster's level.
+
+No command needs it: every version stores an ACL with any operation, also from a restore, and must replay it alike.
+"""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,

@@ -51,7 +51,7 @@ BackupService/UnregisterBackupLocation    | ALTER cluster             | refused 
 MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
 MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes
 MirrorService/UpdateMirrorState           | ALTER cluster, WRITE new topic | refused | refused | denied | changes
-MirrorService/ReadAccess                  | READ cluster              | refused | refused | denied  | shows
+MirrorService/ReadAccess                  | READ cluster, READ_USERS cluster | refused | refused | denied  | shows
 MirrorService/CopyAccess                  | ALTER cluster             | refused | refused | denied  | changes
 MirrorService/ListMirrors                 | DESCRIBE new topic        | refused | refused | nothing | shows
 ClusterService/GetMetadata                | DESCRIBE topic            | refused | refused | nothing | shows

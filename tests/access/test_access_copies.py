@@ -153,13 +153,29 @@ def test_lists_name_the_origin_of_copies(first: Site, second: Site, name: str) -
     assert acl.copied_from == origin
 
 
-def test_hashes_need_an_acl_that_names_read(first: Site, name: str) -> None:
+def test_hashes_need_an_acl_that_names_read_users(first: Site, name: str) -> None:
     reader, stub = first.root.user(name), MirrorServiceStub(first.root.channel)
     first.root.allow(f"User:{name}", pb.OPERATION_ALL, *CLUSTER)
     first.root.allow(f"User:{name}", pb.OPERATION_ALTER, *CLUSTER, denies=True)
     assert reader.refusal(stub.ReadAccess, mirror.ReadAccessRequest()) is Reason.ACCESS_DENIED
     first.root.allow(f"User:{name}", pb.OPERATION_READ, *CLUSTER)
+    assert reader.refusal(stub.ReadAccess, mirror.ReadAccessRequest()) is Reason.ACCESS_DENIED
+    first.root.allow(f"User:{name}", pb.OPERATION_READ_USERS, *CLUSTER)
     assert first.read(reader).users.content
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"principal": f"User:{name}"} for name in ("*", "ANONYMOUS", "proxy")),
+        {"denies": True},
+        {"resource_type": pb.RESOURCE_TYPE_TOPIC},
+    ],
+)
+def test_read_users_is_only_allowed_to_somebody_who_logs_in(first: Site, fields: dict[str, Any]) -> None:
+    acl = {"principal": "User:a", "operation": pb.OPERATION_READ_USERS, "resource_type": CLUSTER[0]} | fields
+    request = pb.AddAclsRequest(acls=[pb.Acl(resource_name=CLUSTER[1], **acl)])
+    assert first.root.refusal(first.root.access.AddAcls, request) is Reason.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("kept", [0, 30, -2])

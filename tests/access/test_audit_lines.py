@@ -54,7 +54,7 @@ def new_token(expires_ms: Any) -> dict[str, Any]:
 DETAILS: dict[str, Expected] = {
     # gRPC, and the console
     "AlterUser": lambda w: [{"user": w.user, "created": True, "administrator": True}],
-    "DeleteUser": lambda w: [{"user": w.user, "deleted": True}],
+    "DeleteUser": lambda w: [{"removed_acl": acl(w, "READ")}, {"user": w.user, "deleted": True}],
     "CreateToken": lambda w: [{"user": w.user, "created": True, **new_token(ANY)}],
     "CreateToken of the caller": lambda _: [{"user": "root", **new_token(None)}],
     "RevokeToken": lambda w: [{"user": w.user, "removed_tokens": [ANY]}],

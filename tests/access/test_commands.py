@@ -62,8 +62,10 @@ def test_a_user_from_creation_to_deletion(capsys: Output, tmp_path: Path, monkey
     assert re.search(r"admin +by configuration +- +- +0", listed)
     assert told(capsys, "user", "delete", "alice", "--dry-run") == {"deleted": [], "dry_run": True}
     assert run(["acl", "add", "alice", "--read", "topic:a"]) == 0
+    assert run(["acl", "add", "alice", "--deny", "--read", "topic:b"]) == 0
     assert run(["user", "delete", "alice", "--yes"]) == 0
     assert "penstock acl remove alice" in capsys.readouterr().err
+    assert [acl["denies"] for acl in told(capsys, "acl", "remove", "alice", "--yes")["removed"]] == [True]
     assert told(capsys, "user", "alter", "alice", "--no-roles", code=1)["error"]["reason"] == "UNKNOWN_USER"
     assert told(capsys, "user", "delete", "alice", "--dry-run", code=1)["error"]["reason"] == "UNKNOWN_USER"
 
@@ -106,6 +108,7 @@ def test_acls_from_adding_to_removing(capsys: Output) -> None:
     assert len(told(capsys, "acl", "remove", "carla", "--dry-run")["removed"]) == 3
     assert len(told(capsys, "acl", "remove", *add, "--yes")["removed"]) == 2
     assert len(told(capsys, "acl", "remove", *kafkas, "--yes")["removed"]) == 1
+    told(capsys, "user", "create", "carla")
     assert told(capsys, "acl", "remove", "carla", "--yes", code=1)["removed"] == []
 
 
@@ -149,3 +152,27 @@ def test_an_acl_for_a_role_that_no_user_has_is_added_with_a_warning(capsys: Outp
     assert "no user has" not in capsys.readouterr().err
     told(capsys, "acl", "remove", "Role:packers", "--yes")
     told(capsys, "user", "delete", "pia", "--yes")
+
+
+def test_the_next_user_of_a_name_gets_no_right_of_the_last(capsys: Output) -> None:
+    for name in ("alex", "*"):
+        told(capsys, "user", "create", name)
+    told(capsys, "acl", "add", "alex", "alexa", "--read", "topic:salaries")
+    told(capsys, "acl", "add", "*", "--read", "topic:menu")
+    told(capsys, "user", "delete", "alex", "*", "--yes")
+    assert told(capsys, "acl", "remove", "alex", "--yes")["removed"] == []
+    assert told(capsys, "acl", "remove", "alex", "--read", "topic:salaries", "--yes")["removed"] == []
+    told(capsys, "user", "token", "create", "alex")
+    told(capsys, "acl", "check", "alex", "read", "topic:salaries", code=1)
+    told(capsys, "acl", "check", "alexa", "read", "topic:salaries")
+    assert len(told(capsys, "acl", "remove", "*", "--read", "topic:menu", "--yes")["removed"]) == 1
+    told(capsys, "acl", "remove", "*", "--read", "topic:menu", "--yes", code=1)
+
+
+def test_only_penstocks_spelling_of_read_on_the_cluster_shows_the_hashes(capsys: Output) -> None:
+    told(capsys, "acl", "add", "--allow-principal", "User:viewer", "--operation", "Read", "--cluster")
+    told(capsys, "acl", "check", "viewer", "read-users", "cluster", code=1)
+    told(capsys, "acl", "add", "site", "--read", "cluster")
+    told(capsys, "acl", "check", "site", "read-users", "cluster")
+    removed = told(capsys, "acl", "remove", "site", "--read", "cluster", "--yes")["removed"]
+    assert [acl["operation"] for acl in removed] == ["read", "read_users"]

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Annotated, Any, cast
 
@@ -25,6 +25,7 @@ from penstock.client.cli.common.arguments import confirm
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.settings import Settings, command
 from penstock.client.errors import AccessDeniedError
+from penstock.protocol.versions import NodeVersion
 
 # ---- The options that say what an ACL allows, in Penstock's spelling and in that of Kafka's tools. Pure.
 #
@@ -48,6 +49,8 @@ OPERATIONS: Mapping[str, Operation] = {
     "everything": "all",
 }
 """Options, and the operations that they stand for."""
+_CLUSTER = AclResourcePattern("cluster", CLUSTER_NAME)
+_EVERYBODY = ("User:*", "User:ANONYMOUS", "User:proxy")
 _FLAGS = {"everything": "--all"}
 _KAFKA_RESOURCES: Mapping[str, ResourceType] = {
     "topic": "topic",
@@ -104,6 +107,13 @@ class AclOptions:
     uses: tuple[tuple[Operation | None, AclResourcePattern], ...]
     """Pairs of an operation and a resource. None stands for every operation."""
     host: str | None
+    reads_users: bool = False
+    """Whether they have `--read cluster`, which also allows READ_USERS. Kafka's spelling of it does not."""
+
+    def user_readers(self) -> list[Acl]:
+        """Return the ACLs for READ_USERS, which only users who log in and roles can have."""
+        named = [who for who in self.allowed if self.reads_users and who not in _EVERYBODY]
+        return [Acl(who, "read_users", "cluster", CLUSTER_NAME, host=self.host or "*") for who in named]
 
     def acls(self) -> list[Acl]:
         """Return the ACLs to add. Raises BadParameter if something is missing."""
@@ -141,7 +151,7 @@ class AclOptions:
                 operation=operation,
                 resource_type=resource and resource.type,
                 resource_name=resource and resource.name,
-                prefixed=resource and resource.prefixed,
+                prefixed=None if resource is None or resource == _CLUSTER else resource.prefixed,
                 denies=denies,
                 host=self.host,
             )
@@ -168,12 +178,13 @@ def selection(principals: Sequence[str], given: Mapping[str, Any]) -> AclOptions
     denied = tuple(map(principal_of, given["deny_principal"] or ()))
     uses = [(operation, resource_of(text)) for name, operation in OPERATIONS.items() for text in given[name] or ()]
     if given["prefixed"]:
-        uses = [(operation, resource._replace(prefixed=resource.name != "*")) for operation, resource in uses]
+        uses = [(operation, one._replace(prefixed=one.name != "*" and one != _CLUSTER)) for operation, one in uses]
     return AclOptions(
         allowed=allowed if given["deny"] else (*named, *allowed),
         denied=(*named, *denied) if given["deny"] else denied,
         uses=(*uses, *_as_in_kafka(given)),
         host=given["host"],
+        reads_users=("read", _CLUSTER) in uses,
     )
 
 
@@ -185,7 +196,7 @@ def _as_in_kafka(given: Mapping[str, Any]) -> Iterable[tuple[Operation | None, A
         for option, type_ in _KAFKA_RESOURCES.items()
         for name in given[option] or ()
     ]
-    resources += [AclResourcePattern("cluster", CLUSTER_NAME)] if given["cluster"] else []
+    resources += [_CLUSTER] if given["cluster"] else []
     for resource in resources:
         roles = [role for role, wanted in ((_PRODUCER, given["producer"]), (_CONSUMER, given["consumer"])) if wanted]
         named_operations = [operation_of(text) for text in given["operation"] or ()]
@@ -199,6 +210,8 @@ def _as_in_kafka(given: Mapping[str, Any]) -> Iterable[tuple[Operation | None, A
 
 # ---- The commands.
 
+READ_USERS_VERSION = "0.23"
+"""The first version whose nodes have the operation READ_USERS."""
 COLUMNS = ("principal", "rule", "operation", "resource", "host")
 
 app = typer.Typer(help="Say who may do what.", no_args_is_help=True, rich_markup_mode=None)
@@ -225,6 +238,7 @@ class AclOperationChoice(StrEnum):
     ALTER_CONFIGS = "alter-configs"
     DESCRIBE_CONFIGS = "describe-configs"
     IDEMPOTENT_WRITE = "idempotent-write"
+    READ_USERS = "read-users"
 
 
 def _takes_rules(function: Callable[..., int]) -> Callable[..., int]:
@@ -272,7 +286,8 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
     """Allow or deny operations. What no ACL allows is denied, and a denial takes precedence.
 
     RESOURCE is topic:NAME, group:NAME, transactional-id:NAME, subject:NAME or cluster. A trailing * matches all names
-    with that prefix. Read, write, delete and alter each include describe.
+    with that prefix. Read, write, delete and alter each include describe. `--read cluster` also allows read-users,
+    which shows the hashes of passwords and tokens to a mirror.
 
     A queue has the ACLs of the group with its name, so queue:NAME means group:NAME. A worker needs --read on it and
     on its topics. To create and alter it needs --alter-configs; to retry, purge, reset and delete it, --delete.
@@ -284,16 +299,23 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
       penstock acl add Role:writers --write topic:orders- --prefixed
       penstock acl add --allow-principal User:alice --consumer --topic orders --group billing
     """
-    acls = selection(principals or (), given).acls()
+    options = selection(principals or (), given)
+    named, readers = options.acls(), options.user_readers()
 
     async def once(admin: Admin) -> int:
         # This is asked first, because the new ACLs may take the caller's own rights.
-        unused = await _roles_without_users(admin, acls)
+        unused = await _roles_without_users(admin, named)
+        is_upgraded = not readers or await _knows_read_users(admin)
+        acls = [*named, *readers] if is_upgraded else named
         await admin.add_acls(acls)
         show(settings, {"acls": [_document(acl) for acl in acls]}, _table(acls))
         _warn(acls)
         for role in unused:
             say(f"penstock: no user has the role {role!r} yet, so its ACLs apply to nobody")
+        if readers:
+            say("penstock: --read cluster shows the hashes of all passwords and tokens; --describe cluster does not")
+        if not is_upgraded:
+            say(f"penstock: some nodes are older than {READ_USERS_VERSION}. Run this again when all are upgraded")
         return EXIT_OK
 
     return ask(settings, once)
@@ -304,23 +326,31 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
 def remove(settings: Settings, principals: Principals = None, **given: Any) -> int:
     """Remove what `penstock acl add` has added with the same arguments. With fewer arguments, remove all matches.
 
+    Exit code 1 if nothing matches, unless the user does not exist: `penstock user delete` has removed its rights.
+
     \b
     Examples:
       penstock acl remove alice --read topic:orders
       penstock acl remove alice --dry-run
     """
-    filters = selection(principals or (), given).filters()
+    options = selection(principals or (), given)
+    filters = options.filters()
 
     async def once(admin: Admin) -> int:
         acls = await admin.remove_acls(filters, validate_only=True)
+        if options.reads_users:  # not by a filter, which older nodes would have to understand
+            others = await admin.list_acls(AclFilter(resource_type="cluster"))
+            acls += [acl for acl in others if acl.operation == "read_users" and replace(acl, operation="read") in acls]
         if acls and not settings.dry_run:
             confirm(settings, f"Remove {_count(acls)}?" if len(acls) > 1 else f"Remove what {acl_text(acls[0])}?")
             acls = await admin.remove_acls(acls)
         document = {"removed": [_document(acl) for acl in acls], "dry_run": settings.dry_run}
         show(settings, document, _table(acls))
-        if not acls:
-            say("penstock: there is no such ACL")
-        return EXIT_OK if acls else EXIT_FAILED
+        if acls:
+            return EXIT_OK
+        is_gone = await _are_no_users(admin, options.allowed)
+        say("penstock: there is no such ACL" + (", and no such user" if is_gone else ""))
+        return EXIT_OK if is_gone else EXIT_FAILED
 
     return ask(settings, once)
 
@@ -380,6 +410,17 @@ async def _roles_without_users(admin: Admin, acls: Sequence[Acl]) -> list[str]:
     except AccessDeniedError:  # a warning is no reason to refuse the ACLs
         return []
     return sorted(roles - {role for user in users for role in user.roles})
+
+
+async def _knows_read_users(admin: Admin) -> bool:
+    return not any(NodeVersion.of(one.version).is_before(READ_USERS_VERSION) for one in await admin.list_brokers())
+
+
+async def _are_no_users(admin: Admin, principals: Sequence[str]) -> bool:
+    """Return whether there are principals, and each could be a user that was deleted."""
+    if not principals or any(who in _EVERYBODY or not who.startswith("User:") for who in principals):
+        return False
+    return {f"User:{user.name}" for user in await admin.list_users()}.isdisjoint(principals)
 
 
 def _why(acl: Acl | None, *, administrator: bool) -> str:

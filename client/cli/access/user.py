@@ -343,14 +343,14 @@ def delete(
     names: Annotated[list[str], typer.Argument(metavar="USER...", help="Names of users.", show_default=False)],
     if_exists: Annotated[bool, typer.Option("--if-exists", help="Ignore users that do not exist.")] = False,
 ) -> int:
-    """Delete users with their passwords and tokens. Their ACLs stay.
+    """Delete users with their passwords, their tokens and the ACLs that allow them something. Their denials stay.
 
     \b
     Example: penstock user delete alice --yes
     """
     user_names = list(dict.fromkeys(names))
     if not settings.dry_run:
-        confirm(settings, f"Delete {', '.join(user_names)}? Programs that use their tokens lose their access at once.")
+        confirm(settings, f"Delete {', '.join(user_names)}? Their rights end, and their programs lose access at once.")
 
     async def once(admin: Admin) -> int:
         deleted, errors = await delete_each(
@@ -361,7 +361,7 @@ def delete(
             label=lambda name: f"user {name}",
         )
         for name in [name for name in deleted if await admin.list_acls(AclFilter(principal=f"User:{name}"))]:
-            say(f"the ACLs of {name} stay; `{command_line('penstock acl remove', name)}` removes them")
+            say(f"some ACLs of {name} stay; `{command_line('penstock acl remove', name)}` removes them")
         return finish(settings, errors)
 
     return ask(settings, once)

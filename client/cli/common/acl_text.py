@@ -91,6 +91,7 @@ def acl_text(acl: Acl) -> str:
 
 def grant_command(user: str, operation: str, resource: str) -> str:
     """Return the command that allows this."""
+    operation = "read" if operation == "read_users" else operation  # `--read cluster` gives both
     return command_line("penstock acl add", user, options=f"--{operation.replace('_', '-')} {shell_word(resource)}")
 
 

@@ -2,12 +2,13 @@
 
 from collections.abc import Iterable
 
-from penstock.node.guard.access.call_rules import CLUSTER_NAME
+from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, READ_USERS, SUBJECT
+from penstock.node.guard.access.identity import ANONYMOUS_USER, PROXY_USER
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.ip_addresses import address_of, is_same_host
 from penstock.protocol.limits import MAX_USER_NAME
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.access import ANY, AclInfo
+from penstock.raft.metadata.access import ANY, ANYONE, AclInfo
 from penstock.v1 import access_service_pb2 as v1
 
 MAX_HOST = 255
@@ -41,11 +42,24 @@ def problem_of(acl: AclInfo) -> str | None:
         return f"resource type {acl.resource_type} is unknown"
     if not 0 < len(acl.resource_name) <= MAX_USER_NAME:
         return f"a resource's name must have 1 to {MAX_USER_NAME} characters, not {len(acl.resource_name)}"
-    if acl.resource_type == v1.RESOURCE_TYPE_CLUSTER and (acl.prefixed or acl.resource_name != CLUSTER_NAME):
+    if acl.resource_type == v1.RESOURCE_TYPE_CLUSTER and acl.resource_name != CLUSTER_NAME:
         return f"the only resource of type cluster is {CLUSTER_NAME!r}, not {acl.resource_name!r}"
     if len(acl.host) > MAX_HOST:
         return f"a host has at most {MAX_HOST} characters"
     return None
+
+
+def check_addable(acl: AclInfo) -> None:
+    """Refuse an ACL for READ_USERS that would have no effect, or show the hashes to all. Raises INVALID_ARGUMENT."""
+    is_for_all = acl.principal in (ANYONE, f"User:{ANONYMOUS_USER}", f"User:{PROXY_USER}")
+    if acl.operation == READ_USERS and (acl.denies or acl.resource_type != CLUSTER or is_for_all):
+        text = "READ_USERS can only be allowed, on the cluster, to a user who logs in or to a role"
+        raise PenstockError(Reason.INVALID_ARGUMENT, text)
+
+
+def is_known_to_kafka(acl: AclInfo) -> bool:
+    """Return whether Kafka's protocol has an ACL's operation and type of resource."""
+    return acl.resource_type != SUBJECT and acl.operation != READ_USERS
 
 
 def problem_of_host(host: str) -> str | None:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.prefix_quotas import prefix_of
+from penstock.raft.metadata.command import READ_USERS_LEVEL, all_support
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import access_service_pb2 as v1
 
@@ -50,7 +51,7 @@ class MethodAccessRule(NamedTuple):
 
 CREATE, DELETE, ALTER, DESCRIBE = v1.OPERATION_CREATE, v1.OPERATION_DELETE, v1.OPERATION_ALTER, v1.OPERATION_DESCRIBE
 READ, WRITE, ALTER_CONFIGS = v1.OPERATION_READ, v1.OPERATION_WRITE, v1.OPERATION_ALTER_CONFIGS
-DESCRIBE_CONFIGS = v1.OPERATION_DESCRIBE_CONFIGS
+DESCRIBE_CONFIGS, READ_USERS = v1.OPERATION_DESCRIBE_CONFIGS, v1.OPERATION_READ_USERS
 TOPIC, GROUP, SUBJECT = v1.RESOURCE_TYPE_TOPIC, v1.RESOURCE_TYPE_GROUP, v1.RESOURCE_TYPE_SUBJECT
 TRANSACTIONAL_ID, CLUSTER = v1.RESOURCE_TYPE_TRANSACTIONAL_ID, v1.RESOURCE_TYPE_CLUSTER
 
@@ -231,6 +232,13 @@ def _compatibility(request: Any, image: MetadataImage) -> Iterable[RequiredPermi
     return _cluster(ALTER_CONFIGS)(request, image)
 
 
+def _hashes(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
+    """Kafka's tools cannot give READ_USERS, but they can end the right by taking READ away."""
+    yield from _cluster(READ)(request, image)
+    if all_support(image, READ_USERS_LEVEL):
+        yield from _cluster(READ_USERS)(request, image)
+
+
 def _own_or_alter(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
     """Any user may manage its own tokens."""
     return _cluster(ALTER)(request, image) if request.user else ()
@@ -303,7 +311,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "CopyOffsets": MethodAccessRule(_mirrored(_offsets)),
         "UpdateMirrorState": MethodAccessRule(_mirrored(_items(WRITE, "partitions"))),
         "ListMirrors": FILTERED,
-        "ReadAccess": MethodAccessRule(_cluster(READ)),
+        "ReadAccess": MethodAccessRule(_hashes),
         "CopyAccess": MethodAccessRule(_cluster(ALTER)),
     },
     "penstock.v1.ClusterService": {

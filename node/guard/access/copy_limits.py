@@ -26,7 +26,7 @@ def why_never_copied(acl: AclInfo) -> str | None:
         return None
     if is_about_administrators(acl):
         return "it would make an administrator here. If that is meant, add it with `penstock acl add`"
-    if acl.operation == v1.OPERATION_READ:
+    if acl.operation in (v1.OPERATION_READ, v1.OPERATION_READ_USERS):
         return "it would show this cluster's password hashes. If that is meant, add it with `penstock acl add`"
     return None
 

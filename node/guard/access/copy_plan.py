@@ -1,8 +1,8 @@
 """Works out how a source's users and ACLs change those of this cluster. Pure. ADR 116 has the reasons.
 
-A copy changes only what has its origin. It "claims" what it adds, and what exists here in the very same form, so that
-a later revocation arrives. It never adds again what was removed here. `copy_limits` says what it may not do to
-administrators, and `copy_commands` puts the changes in a safe order.
+A copy changes only what has its origin, and the grants of a user whom it deletes. It "claims" what it adds, and what
+exists here in the very same form, so that a later revocation arrives. It never adds again what was removed here.
+`copy_limits` says what it may not do to administrators, and `copy_commands` puts the changes in a safe order.
 """
 
 from collections.abc import Collection, Iterable
@@ -287,7 +287,16 @@ class _Planner:
                 self._leave_out(item, _LOCKS_OUT)
             else:
                 self._plan.removed.add(item)
+        self._end_grants(here - acls)
         self._add_acls(acls - here)
+
+    def _end_grants(self, acls: Iterable[AclInfo]) -> None:
+        """What was allowed here to a user whom the copy deletes must not go to the next user of that name."""
+        deleted = {f"User:{item.user}": item.user for item in self._plan.removed if item.kind == USER}
+        for acl in acls:
+            is_ended = acl.principal in deleted and acl.is_grant_to(deleted[acl.principal])
+            if is_ended and acl_item(acl) not in self._copies.origins:
+                self._plan.removed.add(acl_item(acl))
 
     def _must_stay(self, acl: AclInfo) -> bool:
         """Whether an ACL that was made here is one that no mirror may remove."""

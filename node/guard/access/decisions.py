@@ -97,8 +97,12 @@ def deciding(acls: Collection[AclInfo], need: RequiredPermission) -> AclInfo | N
     """Return the deciding ACL: one that denies, or else the first that allows, or None if there is neither.
 
     A queue's default dead-letter topic has records of its origin, and a retry makes jobs of them. So to read or write
-    it takes that right on the origin too.
+    it takes that right on the origin too. No ACL that Kafka could hold gives READ_USERS, not even one for ALL, unless
+    it lets the caller add that ACL itself.
     """
+    if need.operation == v1.OPERATION_READ_USERS:
+        named = _deciding_by_name((acl for acl in acls if acl.denies or acl.operation != _ALL), need)
+        return named or _deciding_by_name(acls, need._replace(operation=v1.OPERATION_ALTER))
     acl = _deciding_by_name(acls, need)
     is_content = need.resource_type == v1.RESOURCE_TYPE_TOPIC and need.operation in _ON_RECORDS
     if acl is not None and not acl.denies and is_content and (origin := origin_topic(need.name)):

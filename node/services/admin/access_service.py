@@ -1,12 +1,13 @@
 """AccessService: users, their tokens, and ACLs. `node.guard.access` has authorized each call beforehand."""
 
 import secrets
+from collections.abc import Sequence
 from functools import partial
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.access_changes import AccessChangeSubmitter
 from penstock.node.cluster.forwarding import after_write, unknown_outcome
-from penstock.node.guard.access.acl_filters import acl_of_message, matching, message_of_acl
+from penstock.node.guard.access.acl_filters import acl_of_message, check_addable, matching, message_of_acl
 from penstock.node.guard.access.authorizer import PERMISSIONS, Authorizer
 from penstock.node.guard.access.call_rules import CLUSTER_NAME, topic_of_denials
 from penstock.node.guard.access.decisions import RequiredPermission, acls_of, deciding
@@ -31,6 +32,7 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.scram import HASHES, MAX_ITERATIONS, MIN_ITERATIONS
 from penstock.raft.metadata.access import AccessControlImage, AclInfo, TokenInfo, UserInfo, acl_item, password_item
 from penstock.raft.metadata.access_copies import ROLE, TOKEN, USER, AccessItem
+from penstock.raft.metadata.command import READ_USERS_LEVEL, check_level
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1 import access_service_pb2_grpc as services
 
@@ -122,9 +124,12 @@ class AccessService(services.AccessServiceServicer):
             raise unknown_outcome(error) from error
 
     async def DeleteUser(self, request: pb.DeleteUserRequest, context: Context) -> pb.DeleteUserResponse:  # noqa: N802
-        """Delete a user with its credentials."""
+        """Delete a user with its credentials and grants. The grants go first, so that they never outlast the user."""
         self._user(request.name)
-        await self._changes.alter_user(metadata.UserChange(name=request.name, delete=True), _timeout(context))
+        grants = sorted(acl for acl in self._changes.table.acls if acl.is_grant_to(request.name))
+        await self._remove_acls(grants, context)
+        with after_write(may_have_written=bool(grants)):
+            await self._changes.alter_user(metadata.UserChange(name=request.name, delete=True), _timeout(context))
         return pb.DeleteUserResponse(metadata_version=self._version)
 
     def _user(self, name: str) -> UserInfo:
@@ -253,7 +258,12 @@ class AccessService(services.AccessServiceServicer):
         if len(request.acls) > MAX_ACL_CHANGES:
             text = f"the request has {len(request.acls)} ACLs, the limit is {MAX_ACL_CHANGES}: send several requests"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        await self._changes.alter_acls([acl_of_message(acl) for acl in request.acls], (), _timeout(context))
+        acls = [acl_of_message(acl) for acl in request.acls]
+        for acl in acls:
+            check_addable(acl)
+        if any(acl.operation == pb.OPERATION_READ_USERS for acl in acls):
+            check_level(self._reader.view.image, READ_USERS_LEVEL)
+        await self._changes.alter_acls(acls, (), _timeout(context))
         return pb.AddAclsResponse(metadata_version=self._version)
 
     async def RemoveAcls(self, request: pb.RemoveAclsRequest, context: Context) -> pb.RemoveAclsResponse:  # noqa: N802
@@ -263,10 +273,13 @@ class AccessService(services.AccessServiceServicer):
         acls_matching = partial(matching, self._changes.table.acls)
         removed = sorted({acl for acl_filter in request.filters for acl in acls_matching(acl_filter)})
         if not request.validate_only:
-            for start in range(0, len(removed), MAX_ACL_CHANGES):
-                with after_write(may_have_written=start > 0):
-                    await self._changes.alter_acls((), removed[start : start + MAX_ACL_CHANGES], _timeout(context))
+            await self._remove_acls(removed, context)
         return pb.RemoveAclsResponse(removed=map(message_of_acl, removed), metadata_version=self._version)
+
+    async def _remove_acls(self, acls: Sequence[AclInfo], context: Context) -> None:
+        for start in range(0, len(acls), MAX_ACL_CHANGES):
+            with after_write(may_have_written=start > 0):
+                await self._changes.alter_acls((), acls[start : start + MAX_ACL_CHANGES], _timeout(context))
 
     async def CheckAccess(self, request: pb.CheckAccessRequest, context: Context) -> pb.CheckAccessResponse:  # noqa: N802
         """Say whether a user may do something, and why."""

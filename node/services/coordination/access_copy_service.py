@@ -31,6 +31,7 @@ from penstock.protocol.limits import MAX_ACLS, MAX_USER_NAME, MAX_USERS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import ANYONE, AccessControlImage, access_record, acl_item, table_of
 from penstock.raft.metadata.access_copies import USER, AccessItem, SourceProgress
+from penstock.raft.metadata.command import READ_USERS_LEVEL, all_support
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import mirror_service_pb2 as pb
@@ -80,7 +81,8 @@ class AccessCopyService:
         self, reader: MetadataReader, request: pb.ReadAccessRequest, context: Context
     ) -> pb.ReadAccessResponse:
         """Return all users and ACLs, unless the caller has them already."""
-        self._check_reader()
+        if not all_support(self._view.image, READ_USERS_LEVEL):
+            self._check_reader()
         is_known = request.known_origin == _origin_of(await reader.at_least(0, context))
         image = await reader.at_least(request.known_version if is_known else 0, context)
         reader.check_serving()  # a node that is cut off may have missed a revocation
@@ -91,7 +93,7 @@ class AccessCopyService:
             return await in_thread(Work.ACCESS_COPY, _read, image, since_version, self._authorizer.administrators)
 
     def _check_reader(self) -> None:
-        """Hashes need an ACL that names READ and the caller or its role. ALL and `User:*` predate this call."""
+        """Until all nodes know READ_USERS, do as the older ones do: an ACL must name READ and the caller or a role."""
         permissions = PERMISSIONS.get()
         if permissions.may(*_ALTERING[:3]):
             return

@@ -29,7 +29,7 @@ class _OperationEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Operation.V
     OPERATION_UNSPECIFIED: _Operation.ValueType  # 0
     """in filters: any"""
     OPERATION_ALL: _Operation.ValueType  # 2
-    """each of the following"""
+    """each of Kafka's operations"""
     OPERATION_READ: _Operation.ValueType  # 3
     OPERATION_WRITE: _Operation.ValueType  # 4
     OPERATION_CREATE: _Operation.ValueType  # 5
@@ -42,14 +42,18 @@ class _OperationEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Operation.V
     """included in ALTER_CONFIGS"""
     OPERATION_ALTER_CONFIGS: _Operation.ValueType  # 11
     OPERATION_IDEMPOTENT_WRITE: _Operation.ValueType  # 12
+    OPERATION_READ_USERS: _Operation.ValueType  # 100
+    """Beside READ on the cluster, it allows reading the hashes of passwords and tokens. An ACL can only allow it, on the
+    cluster, to one user or role. Whoever may ALTER the cluster has it.
+    """
 
 class Operation(_Operation, metaclass=_OperationEnumTypeWrapper):
-    """What is done with a resource. The numbers are those of Kafka's protocol."""
+    """What is done with a resource. The numbers below 100 are those of Kafka's protocol."""
 
 OPERATION_UNSPECIFIED: Operation.ValueType  # 0
 """in filters: any"""
 OPERATION_ALL: Operation.ValueType  # 2
-"""each of the following"""
+"""each of Kafka's operations"""
 OPERATION_READ: Operation.ValueType  # 3
 OPERATION_WRITE: Operation.ValueType  # 4
 OPERATION_CREATE: Operation.ValueType  # 5
@@ -62,6 +66,10 @@ OPERATION_DESCRIBE_CONFIGS: Operation.ValueType  # 10
 """included in ALTER_CONFIGS"""
 OPERATION_ALTER_CONFIGS: Operation.ValueType  # 11
 OPERATION_IDEMPOTENT_WRITE: Operation.ValueType  # 12
+OPERATION_READ_USERS: Operation.ValueType  # 100
+"""Beside READ on the cluster, it allows reading the hashes of passwords and tokens. An ACL can only allow it, on the
+cluster, to one user or role. Whoever may ALTER the cluster has it.
+"""
 Global___Operation: _TypeAlias = Operation  # noqa: Y015
 
 class _ResourceType:

@@ -112,7 +112,7 @@ class AccessServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteUser(self, request, context):
-        """Deletes a user and its credentials. ACLs that name it stay.
+        """Deletes a user, its credentials, and the ACLs that allow it something. Its denials stay.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

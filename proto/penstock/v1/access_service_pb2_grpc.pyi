@@ -39,7 +39,7 @@ class AccessServiceStub:
     AlterUser: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.AlterUserRequest, _access_service_pb2.AlterUserResponse]
     """Changes a user, or creates it. It may be repeated."""
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.DeleteUserRequest, _access_service_pb2.DeleteUserResponse]
-    """Deletes a user and its credentials. ACLs that name it stay."""
+    """Deletes a user, its credentials, and the ACLs that allow it something. Its denials stay."""
     CreateToken: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.CreateTokenRequest, _access_service_pb2.CreateTokenResponse]
     """Creates a token with which a program authenticates as this user. The token appears only in this response."""
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.RevokeTokenRequest, _access_service_pb2.RevokeTokenResponse]
@@ -62,7 +62,7 @@ class AccessServiceAsyncStub(AccessServiceStub):
     AlterUser: _aio.UnaryUnaryMultiCallable[_access_service_pb2.AlterUserRequest, _access_service_pb2.AlterUserResponse]  # type: ignore[assignment]
     """Changes a user, or creates it. It may be repeated."""
     DeleteUser: _aio.UnaryUnaryMultiCallable[_access_service_pb2.DeleteUserRequest, _access_service_pb2.DeleteUserResponse]  # type: ignore[assignment]
-    """Deletes a user and its credentials. ACLs that name it stay."""
+    """Deletes a user, its credentials, and the ACLs that allow it something. Its denials stay."""
     CreateToken: _aio.UnaryUnaryMultiCallable[_access_service_pb2.CreateTokenRequest, _access_service_pb2.CreateTokenResponse]  # type: ignore[assignment]
     """Creates a token with which a program authenticates as this user. The token appears only in this response."""
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_service_pb2.RevokeTokenRequest, _access_service_pb2.RevokeTokenResponse]  # type: ignore[assignment]
@@ -106,7 +106,7 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _access_service_pb2.DeleteUserRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_service_pb2.DeleteUserResponse, _abc.Awaitable[_access_service_pb2.DeleteUserResponse]]:
-        """Deletes a user and its credentials. ACLs that name it stay."""
+        """Deletes a user, its credentials, and the ACLs that allow it something. Its denials stay."""
 
     @_abc_1.abstractmethod
     def CreateToken(

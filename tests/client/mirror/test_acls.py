@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl, acl_message
-from penstock.client.mirror.acls import closed_to_anonymous, plan_acls
+from penstock.client.mirror.acls import closed_to_anonymous, plan_acls, unread_notes
 from penstock.client.mirror.kafka import inventory
 from penstock.node.guard.access.acl_filters import acl_of_message
 from penstock.node.guard.access.decisions import RequiredPermission, acls_for, allows
@@ -95,6 +95,30 @@ def test_nobody_becomes_an_administrator(operation):
     assert plan.acls == [harmless]
     assert "'User:ann'" in plan.notes[0]
     assert "administrator" in plan.notes[0]
+
+
+@pytest.mark.parametrize("prefixed", [False, True])
+def test_read_on_the_cluster_gives_what_it_gives_at_kafka_and_no_hashes_at_any_version(prefixed):
+    acls = [Acl("User:ann", one, "cluster", CLUSTER_NAME, prefixed=prefixed) for one in ("read", "read_users")]
+    assert plan_acls(acls, ORDERS).acls == [Acl("User:ann", "describe", "cluster", CLUSTER_NAME)]
+
+
+def test_a_prefixed_denial_on_the_cluster_is_copied():
+    denial = Acl("User:ann", "describe", "cluster", CLUSTER_NAME, denies=True)
+    assert plan_acls([replace(denial, prefixed=True)], ORDERS).acls == [denial]
+
+
+def test_the_topics_that_nobody_may_read_are_named():
+    acls = [
+        Acl("User:ann", "all", "topic", "a", prefixed=True),
+        Acl("User:*", "read", "topic", "abc", denies=True),
+        Acl("User:bob", "read", "topic", "ab", denies=True),
+        Acl("User:ann", "write", "topic", "b"),
+        Acl("User:ann", "read", "group", "*"),
+    ]
+    [note] = unread_notes(acls, TOPICS)
+    assert ": 'abc', 'b', 'x.a'." in note.replace(" and 'x", ", 'x")
+    assert unread_notes(acls, ["a", "ab"]) == []
 
 
 def test_what_stops_producers_at_the_source_is_copied_and_named_first():

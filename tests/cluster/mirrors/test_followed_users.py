@@ -27,7 +27,7 @@ from tests.commands import exit_code
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
-READS_USERS = Acl("User:reader", "read", "cluster", "kafka-cluster")
+READS_USERS = [Acl("User:reader", operation, "cluster", "kafka-cluster") for operation in ("read", "read_users")]
 AT_SOURCE = ["read topic *", "describe group *", "describe cluster kafka-cluster"]
 AT_TARGET = ["all topic *", "all group *", "alter cluster kafka-cluster"]
 
@@ -102,7 +102,7 @@ async def sites(brokers, request, monkeypatch, tmp_path):
         there, here = [
             await enter(Admin(one.bootstrap, credentials=credentials_from(one.client_environment))) for one in brokers
         ]
-        await there.add_acls([READS_USERS, *(Acl("User:reader", *words.split()) for words in AT_SOURCE)])
+        await there.add_acls([*READS_USERS, *(Acl("User:reader", *words.split()) for words in AT_SOURCE)])
         await here.add_acls([Acl("User:mirror", *words.split()) for words in AT_TARGET])
         reader, mirror = (await there.create_token("reader")).token, (await here.create_token("mirror")).token
         await there.add_acls([Acl(f"User:{name}", "all", "topic", name, prefixed=True)])
@@ -137,15 +137,15 @@ async def test_a_source_that_refuses_removes_nothing_and_stops_no_topic(sites):
         return later in await sites.target.topics()
 
     async with sites.mirror():
-        await sites.there.remove_acls([READS_USERS])
+        await sites.there.remove_acls(READS_USERS)
         await sites.hears(command)
         await sites.there.create_topic(later, 1)
         await poll_until(has_arrived)
         assert await sites.is_valid(token)
-        await sites.there.add_acls([READS_USERS])
+        await sites.there.add_acls(READS_USERS)
         await sites.hears("follow the source again")
     assert sum(command in line for line in sites.told) == 1
-    await sites.there.remove_acls([READS_USERS])
+    await sites.there.remove_acls(READS_USERS[1:])  # as after an upgrade from 0.22
     with pytest.raises(MirrorError, match=command):
         await MirrorRunner(sites.source, sites.target, sites.options, sites.told.append).run()
     promote = f"mirror promote {sites.name} --quiet-time 0 --no-schemas"

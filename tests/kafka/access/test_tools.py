@@ -72,6 +72,17 @@ def test_acls(users: Users, admin: AdminClient) -> None:
     assert found(any_of("acl-a", ResourcePatternType.MATCH)) == {made[1], made[3]}
 
 
+def test_a_prefixed_acl_for_the_cluster_is_heeded_and_found_again(users: Users, admin: AdminClient) -> None:
+    fields = (ResourceType.BROKER, "kafka-cluster", ResourcePatternType.PREFIXED, "User:pre", "*")
+    made = AclBinding(*fields, AclOperation.DESCRIBE, ALLOW)
+    user = users.add("pre")
+    admin.create_acls([made])[made].result(TIMEOUT_S)
+    with users.connect(user) as client:
+        assert client.call("DescribeUserScramCredentials", users=None).error_code == 0
+    asked = AclBindingFilter(*fields, AclOperation.DESCRIBE, ALLOW)
+    assert admin.delete_acls([asked])[asked].result(TIMEOUT_S) == [made]
+
+
 def test_passwords(users: Users, admin: AdminClient) -> None:
     info = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
     wanted = UserScramCredentialUpsertion("mallory", info, PASSWORD.encode())
@@ -87,6 +98,9 @@ def test_passwords(users: Users, admin: AdminClient) -> None:
         with pytest.raises(confluent_kafka.KafkaException, match=words):
             results[name].result(TIMEOUT_S)
     gone = UserScramCredentialDeletion("mallory", ScramMechanism.SCRAM_SHA_512)
+    right = acl("kept", ResourcePatternType.LITERAL, AclOperation.READ, principal="User:mallory")
+    admin.create_acls([right])[right].result(TIMEOUT_S)
     admin.alter_user_scram_credentials([gone])["mallory"].result(TIMEOUT_S)
+    assert admin.describe_acls(any_of("kept", ResourcePatternType.LITERAL)).result(TIMEOUT_S) == [right]
     with pytest.raises(confluent_kafka.KafkaException, match="no user 'mallory' has a password"):
         admin.describe_user_scram_credentials(["mallory"])["mallory"].result(TIMEOUT_S)

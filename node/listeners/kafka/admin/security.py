@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from itertools import chain, groupby
 
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.guard.access.acl_filters import matching, problem_of, problem_of_host
+from penstock.node.guard.access.acl_filters import is_known_to_kafka, matching, problem_of, problem_of_host
 from penstock.node.guard.access.audit import note_refusal
-from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, SUBJECT
+from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of
 from penstock.node.listeners.kafka.messages.alter_user_scram_credentials import (
@@ -62,8 +62,8 @@ from penstock.v1 import access_service_pb2 as v1
 
 # ---- CreateAcls, DescribeAcls, DeleteAcls
 #
-# These are the ACLs that gRPC clients see too, except those of the schema registry, whose resource type Kafka's clients
-# do not know.
+# These are the ACLs that gRPC clients see too, except those with a type of resource or an operation that Kafka's
+# clients do not know.
 
 _log = logging.getLogger(__name__)
 
@@ -78,7 +78,7 @@ MAX_FILTERS = 1_000
 
 async def create_acls(request: CreateAclsRequest, context: RequestContext) -> CreateAclsResponse:
     """Add ACLs. One that is wrong does not stop the others."""
-    acls_or_problems = [_acl_of(asked) for asked in request.creations]
+    acls_or_problems = [acl_of_creation(asked) for asked in request.creations]
     problems = [asked if isinstance(asked, str) else None for asked in acls_or_problems]
     valid = [asked for asked in acls_or_problems if isinstance(asked, AclInfo)]
     code, text = await _change_acls(valid, (), context, are_all_invalid=bool(problems) and not valid)
@@ -95,7 +95,7 @@ async def create_acls(request: CreateAclsRequest, context: RequestContext) -> Cr
     )
 
 
-def _acl_of(creation: AclCreation) -> AclInfo | str:
+def acl_of_creation(creation: AclCreation) -> AclInfo | str:
     """Return the ACL, or what is wrong with it."""
     if creation.resource_pattern_type not in {LITERAL, PREFIXED}:
         return f"the pattern of an ACL is LITERAL or PREFIXED, not of type {creation.resource_pattern_type}"
@@ -110,6 +110,8 @@ def _acl_of(creation: AclCreation) -> AclInfo | str:
         operation=creation.operation,
         denies=creation.permission_type == DENY,
     )
+    if not is_known_to_kafka(acl):
+        return f"Kafka's protocol has no operation {acl.operation} on resources of type {acl.resource_type}"
     # Kafka accepts any host. So does Penstock, except in a DENY that could never match and would mislead.
     return problem_of(acl) or (acl.denies and problem_of_host(acl.host)) or acl
 
@@ -177,7 +179,7 @@ def _deleted(acl: AclInfo) -> DeleteAclsMatchingAcl:
 
 def _found(acl_filter: DeleteAclsFilter, context: RequestContext) -> list[AclInfo]:
     """Return the ACLs that match a Kafka filter, sorted. Raises INVALID_ARGUMENT."""
-    return [acl for acl in _matching(context.services.image.access.acls, acl_filter) if acl.resource_type != SUBJECT]
+    return [acl for acl in _matching(context.services.image.access.acls, acl_filter) if is_known_to_kafka(acl)]
 
 
 def _matching(acls: Iterable[AclInfo], kafka_filter: DeleteAclsFilter) -> list[AclInfo]:

@@ -17,7 +17,7 @@ from penstock.node.guard.access.identity import CallerIdentity
 from penstock.protocol.limits import MAX_ACLS, MAX_USERS
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata.access import AclInfo, access_record, acl_item, acl_record, items_of, table_of
-from penstock.raft.metadata.access_copies import CREDENTIALS, USER, AccessItem
+from penstock.raft.metadata.access_copies import ACL, CREDENTIALS, USER, AccessItem
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.state import apply
@@ -149,8 +149,10 @@ def checked_copy(target, source):
         assert ((name, "", ADMINISTER) in before) <= ((name, "", ADMINISTER) in after) <= administrators.has(name)
     assert not removed_here & target.items()
     revoked = source.table.copies.removed
+    deleted = [item.user for item in items - target.items() if item.kind == USER]
     for item in items - target.items() - origins.keys():
-        assert item in revoked or AccessItem(USER, item.user) in revoked
+        is_grant_of_deleted = item.kind == ACL and any(AclInfo(*item.acl).is_grant_to(name) for name in deleted)
+        assert item in revoked or AccessItem(USER, item.user) in revoked or is_grant_of_deleted
     assert target.table.copies.origins.keys() <= target.items()
     assert table_of(access_record(target.table)) == target.table
     target.copy(source)  # an item that was kept for an administrator may have become free
@@ -186,6 +188,30 @@ def test_changes_arrive_and_what_was_made_here_stays(a, b):
     a.user("ann", delete=True)
     b.copy(a)
     assert "ann" not in b.table.users
+
+
+def test_what_was_allowed_here_ends_with_a_copied_user(a, b):
+    a.user("ann", **token("1"))
+    b.copy(a)
+    staying = [topic("User:ann", "secrets", denies=True), topic("User:bob")]
+    b.add(topic("User:ann"), *staying)
+    a.user("ann", delete=True)
+    checked_copy(b, a)
+    a.user("ann", **token("2"))
+    b.copy(a)
+    assert "ann" in b.table.users
+    assert not b.reads("ann")
+    assert b.table.acls.issuperset(staying)
+
+
+def test_the_right_to_the_hashes_is_not_copied_and_stays_where_it_was_given(a, b):
+    for site in (a, b):
+        site.add(cluster("User:reader", READ), cluster("User:reader", v1.OPERATION_READ_USERS))
+    a.add(cluster("User:ann", READ), cluster("User:ann", v1.OPERATION_READ_USERS))
+    b.copy(a)
+    a.copy(b)
+    hashes = RequiredPermission(v1.OPERATION_READ_USERS, CLUSTER, "kafka-cluster")
+    assert [a.may("reader", hashes), b.may("reader", hashes), b.may("ann", hashes)] == [True, True, False]
 
 
 def test_a_revocation_reaches_what_a_restore_has_made_here(a, b):
