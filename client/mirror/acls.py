@@ -137,10 +137,10 @@ async def _copy(
     new = [acl for acl in plan.acls if acl not in existing]
     _check_room(existing, new)
     notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
-    if validate_only:
-        notes += unread_notes([*existing, *new], names.values())
-    else:
+    if not validate_only:
         await _add(target, new)
+    elif (await target.identity()).access_control:
+        notes += unread_notes([*existing, *new], names.values())
     counts = len(new), len(plan.acls) - len(new), plan.left_out + len(unsupported_notes)
     return AclCopy(*counts, tuple(map(printable, notes)), tuple(map(acl_text, new)), plan.acls)
 

@@ -244,6 +244,8 @@ async def test_a_mirror_opens_no_more_than_its_source(strict: DevCluster, lenien
         Admin(lenient.bootstrap, credentials=shown(lenient, "ca", "admin")) as target,
     ):
         assert (await source.identity()).require_login
+        tried = await copy_acls(PenstockSource(source), target, {"no-acl": "no-acl"}, validate_only=True)
+        assert any("since no ACL allows it: 'no-acl'" in note for note in tried.notes)
         copied = await copy_acls(PenstockSource(source), target, {"customers": "customers"}, validate_only=False)
         assert Acl("User:*", "read", "topic", "customers") in await target.list_acls()
         assert not [acl for acl in await target.list_acls() if acl.principal == "User:ANONYMOUS"]

@@ -117,7 +117,7 @@ def test_the_topics_that_nobody_may_read_are_named():
         Acl("User:ann", "read", "group", "*"),
     ]
     [note] = unread_notes(acls, TOPICS)
-    assert ": 'abc', 'b', 'x.a'." in note.replace(" and 'x", ", 'x")
+    assert ": 'abc', 'b', 'x.a'." in note
     assert unread_notes(acls, ["a", "ab"]) == []
 
 

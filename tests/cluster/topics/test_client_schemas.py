@@ -451,12 +451,12 @@ def test_a_file_is_checked_and_registered(penstock: Any, topic: str) -> None:
         0,
         penstock("register", "order.avsc", "-s", topic)[1],
     )
-    assert penstock("check", "order.avsc", "-s", topic) == (0, f"order.avsc fits {topic} (BACKWARD)\n", "")
+    assert penstock("check", "order.avsc", "-s", topic) == (0, f"order.avsc fits {topic} (BACKWARD_TRANSITIVE)\n", "")
     Path("new.avsc").write_text(json.dumps(changed(name="total", type="double")))
     code, out, err = penstock("check", "new.avsc", "-s", topic)
     assert (code, err) == (1, "")
     head, columns, row = out.splitlines()
-    assert head == f"new.avsc does not fit {topic} (BACKWARD):"
+    assert head == f"new.avsc does not fit {topic} (BACKWARD_TRANSITIVE):"
     assert columns.split() == ["VERSION", "FIELD", "RULE", "WHY"]
     assert row.split()[:3] == ["1", "total", "field_without_default"]
     code, out, err = penstock("register", "new.avsc", "-s", topic, "--format", "json")
