@@ -30,7 +30,7 @@ MUTANTS = [
         AT_QUOTA,
         STAY,
         Edit(room.GroupRoomMaker, "_remove_empty", " if not group.has_offsets", ""),
-        Edit(room.GroupRoomMaker, "_remove_empty", "not usage.has_offsets", "True"),
+        Edit(room.GroupRoomMaker, "_remove_one", "may_go(now) and ", ""),
     ),
     _mutant(
         "neighbours make room",
