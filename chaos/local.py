@@ -11,7 +11,9 @@ Invariant: `start` and `do` finish what they have begun even if they are cancell
 
 import asyncio
 import signal
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -79,6 +81,7 @@ class LocalCluster:
         self._options = options
         self._plans = {node.node_id: node for node in cluster.plan.nodes}
         self._lock = asyncio.Lock()
+        self._node_locks = defaultdict[int, asyncio.Lock](asyncio.Lock)
         self._machines = machines.Machines(cluster.home / "machines", self._plans)
 
     @classmethod
@@ -194,7 +197,7 @@ class LocalCluster:
         return None
 
     async def do(self, action: Action, node_id: int) -> None:
-        """Perform the action. Only one runs at a time."""
+        """Perform the action. Only one runs at a time, but several nodes can stop together."""
         actions: dict[Action, Callable[[int], object]] = {
             Action.KILL: self._cluster.kill,
             Action.START: lambda node: self._cluster.start([node]),
@@ -208,7 +211,7 @@ class LocalCluster:
         }
         if action in (Action.POWER_OFF, Action.POWER_ON) and (reason := self.missing(action)):
             raise ClusterError(reason)
-        async with self._lock:
+        async with self._node_locks[node_id], nullcontext() if action is Action.STOP else self._lock:
             await self._to_the_end(actions[action], node_id)
 
     def _power_off(self, node_id: int) -> None:

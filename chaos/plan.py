@@ -28,7 +28,7 @@ LENGTHS_S: Mapping[str, Range] = {
     "leader-transfer": (14.0, 20.0),  # longer than preferred_leader_delay_ms, so that leaderships move
 }
 """The lengths of faults that need a specific one. A profile can override them."""
-STEPWISE = frozenset({"kill-repeatedly", "restart-node", "rolling-restart", "kill-in-turn"})
+STEPWISE = frozenset({"kill-repeatedly", "restart-node", "stop-all", "rolling-restart", "kill-in-turn"})
 """Faults that stop and start processes in steps. They never overlap with another fault of processes."""
 OF_PROCESSES = frozenset(
     {"kill-coordinator", "pause-coordinator", "kill-queue-node", "pause-queue-node", "new-address", "new-addresses"}

@@ -278,12 +278,28 @@ CLIENTS = replace(
     ),
 )
 """Like KAFKA, with four of Kafka's clients in three languages, in the same groups."""
+_STAYING = replace(KAFKA_MEMBERS, count=1, at_first=1, static=0, every_s=None)
+STAYING_CLIENTS = replace(
+    CLIENTS,
+    kafka_senders=KafkaSenders(count=8, rate=20.0),
+    program_senders=replace(CLIENTS.program_senders, rate=10.0, kill_every_s=None),
+    members=(
+        *(replace(_STAYING, group=client, clients=(client,)) for client in CLIENTS.members[0].clients),
+        *(
+            replace(_STAYING, group=f"{client}-848", clients=(client,), kafka=KAFKA_MEMBERS.kafka[2:])
+            for client in ("java", "librdkafka")
+        ),
+    ),
+    remakers=Remakers(),
+)
+"""Producers and consumers of the same four clients that are never restarted. Each consumer is alone in its group, so
+that no other one can do its work."""
 GROUP_LIMITS = {"offsets_topic_partitions": 4}
 GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """The changes by operators. They come one after the other, without other faults, and clients must not notice them."""
 _OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
-_SEPARATE_GROUPS = ("change", "address", "machine", "queue", "lasting", "damage", "tier", *_OF_MIRRORS)
+_SEPARATE_GROUPS = ("stop", "change", "address", "machine", "queue", "lasting", "damage", "tier", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [
     fault.name for group, faults in registry.GROUPS.items() if group not in _SEPARATE_GROUPS for fault in faults
@@ -711,6 +727,16 @@ _ALL: tuple[Scenario, ...] = (
     ),
     _of_kafka("kafka", "producers, groups and transactions of confluent-kafka", KAFKA),
     _of_kafka("clients", "Kafka's Java client, librdkafka, franz-go and aiokafka together", CLIENTS),
+    Scenario(
+        "full-stop",
+        "all nodes stop with SIGTERM and start again: each of Kafka's four clients must go on without a restart",
+        Profile({"stop-all": 1.0}, (2.0, 8.0), quiet_s=(30.0, 30.0), warm_up_s=60.0),  # a JVM may start slowly
+        300.0,
+        STAYING_CLIENTS,
+        limits=GROUP_LIMITS,
+        tail_s=30.0,
+        kafka=True,
+    ),
     replace(
         _of_kafka("nearest", "consumers of both protocols read from followers", NEAREST),
         limits=GROUP_LIMITS | DROPPING_LIMITS,

@@ -21,6 +21,8 @@ from penstock.chaos.measure.windows import Fault
 
 CALM_S, RED_S, RETURN_S = 60.0, 10.0, 120.0
 """When the cluster counts as calm; how long a false alarm may last; how long a healed node may take to be back."""
+RECONNECT_S = 60.0
+"""How long a writer may take to go on after a stop of the cluster, from the start of its nodes."""
 CHANGES_A_MINUTE = 6
 REASONS = {"kill-backup": "TIER_NOT_SAVED", "fail-location": "TIER_UNREADABLE", "hang-location": "TIER_UNREADABLE"}
 """For each lasting fault that affects no node: the problem that a health report must list."""
@@ -151,6 +153,21 @@ class NoRepair:
         return (
             _fault_anomaly(self.kind, one, one.unrepaired) for one in facts.course.faults.result() if one.unrepaired
         )
+
+
+class SilentWriter:
+    """After a stop of the whole cluster, a writer gets no acknowledgement for RECONNECT_S without a further fault."""
+
+    kind: ClassVar[str] = "silent-writer"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        faults = facts.course.faults.result()
+        for stop in (one for one in faults if one.fault == "stop-all"):
+            next_fault = min((one.inject for one in faults if one.healed > stop.healed), default=inf)
+            for (who, since), until in facts.course.stalls.items():
+                if (silent_s := min(until, next_fault) - max(since, stop.healed)) > RECONNECT_S:
+                    yield _fault_anomaly(self.kind, stop, f"{who} then wrote nothing for {silent_s:.0f} s")
 
 
 def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:

@@ -27,7 +27,16 @@ from penstock.chaos.checker.leases import (
     SettledJobReturns,
     TooManyDeliveries,
 )
-from penstock.chaos.checker.liveness import FalseGreen, FalseRed, FaultNotNamed, NoProgress, NoRepair, NoRest, NoReturn
+from penstock.chaos.checker.liveness import (
+    FalseGreen,
+    FalseRed,
+    FaultNotNamed,
+    NoProgress,
+    NoRepair,
+    NoRest,
+    NoReturn,
+    SilentWriter,
+)
 from penstock.chaos.checker.missing import (
     AckedPastFinalLog,
     Compacted,
@@ -116,6 +125,7 @@ CHECKS: tuple[type[Check], ...] = (
     FaultNotNamed,
     NoReturn,
     NoRepair,
+    SilentWriter,
     JobLost,
     JobHeldTwice,
     SettledJobReturns,

@@ -126,8 +126,8 @@ class EndFault(ProcessFault):
         return _Ended(site, effect, [node_id for node_id in were_running if node_id not in survivors])
 
     async def _end(self, cluster: Cluster, node_ids: list[int]) -> None:
-        """End the nodes at the same moment. Several are frozen first, so that none can react to another's end."""
-        if len(node_ids) > 1 and cluster.missing(Action.PAUSE) is None:
+        """End the nodes at the same moment. Before a kill they are frozen, so that none reacts to another's end."""
+        if len(node_ids) > 1 and self.actions()[0] is Action.KILL and cluster.missing(Action.PAUSE) is None:
             await do_all(cluster, Action.PAUSE, node_ids)
         await do_all(cluster, self.actions()[0], node_ids)
 
@@ -245,6 +245,17 @@ class RestartNode(EndFault):
     async def choose(self, site: Site, params: Params) -> Chosen:
         """As ProcessFault."""
         return await choosing.drawn(site, params)
+
+
+class StopAll(RestartNode):
+    """Stops all nodes in good order, as an operator does. Clients see the last moments of each."""
+
+    name = "stop-all"
+    summary = "stop all nodes at once in good order (SIGTERM); start them again"
+
+    async def choose(self, site: Site, params: Params) -> Chosen:
+        """As ProcessFault."""
+        return await choosing.everybody(site, params)
 
 
 class PauseLeader(PauseFault):

@@ -23,6 +23,7 @@ from penstock.chaos.faults.base import Fault
 
 GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "process": process.FAULTS,
+    "stop": (process.StopAll(),),
     "membership": membership.FAULTS,
     "address": addresses.FAULTS,
     "machine": silence.FAULTS,

@@ -127,8 +127,8 @@ class ProgramSenders:
     topics: tuple[str, ...] = (ORDERS,)
     most_under_way: int = 1_500
     """As for `Senders`."""
-    kill_every_s: float = 20.0
-    """Each program is killed and started again about this long after its first answer."""
+    kill_every_s: float | None = 20.0
+    """Each program is killed and started again about this long after its first answer. With None, it is not."""
 
 
 @dataclass(frozen=True, slots=True)

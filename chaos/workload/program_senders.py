@@ -4,6 +4,7 @@ They guarantee the same order as `senders`. No program may end with an error of 
 """
 
 import asyncio
+from math import inf
 from typing import Any
 
 from penstock.chaos.member.plan import SenderPlan
@@ -35,7 +36,7 @@ class ProgramSender(Process):
         async with Nursery() as nursery:
             while not self.is_stopping:
                 life = await nursery.birth(self._plan(), self._on_line)
-                self._kill_at = self.recorder.now() + FIRST_ANSWER_S
+                self._kill_at = inf if self._options.kill_every_s is None else self.recorder.now() + FIRST_ANSWER_S
                 self._has_answered = False
                 while await self.pause(1 / self._options.rate) and not self._is_due(life):
                     self._send(life)

@@ -65,6 +65,7 @@ async def who_runs(site: Site) -> list[int]:
         ("kill-majority", 2, False),
         ("kill-all", 3, False),
         ("restart-node", 1, True),
+        pytest.param("stop-all", 3, False, marks=pytest.mark.nightly),
     ],
 )
 async def test_whom_a_fault_ends_is_gone_until_it_is_healed(site: Site, name: str, count: int, majority: bool) -> None:

@@ -121,6 +121,14 @@ NEVER = range(0)
 GREEN = Story(lasting=False, refused=range(20, 70), red=NEVER)
 RED = Story(lasting=False, red=range(22, 200))
 HUNG = Story(effect={"fault": "hang-location", "nodes": []}, reason="TIER_UNREADABLE")
+STOPPED = Story(
+    lasting=False,
+    fault=range(20, 25),
+    effect={"fault": "stop-all", "majority": False},
+    refused=range(20, 120),
+    red=range(22, 120),
+    flaps=range(20, 120, 30),
+)
 STORIES = {
     "all goes well": (Story(), ""),
     "green while writes fail": (GREEN, "false-green"),
@@ -144,6 +152,9 @@ STORIES = {
     "writes fail, but mostly after the repair": (Story(refused=range(100, 135), red=range(22, 140)), ""),
     "writes fail without a majority": (Story(refused=range(20, 55), effect={"majority": False}), ""),
     "writes fail in another scenario": (Story(refused=range(20, 55), lasting=False), ""),
+    "a writer is silent after a full stop": (STOPPED, "silent-writer"),
+    "a writer goes on within a minute of a full stop": (replace(STOPPED, refused=range(20, 84)), ""),
+    "a writer is silent, but the cluster stops again meanwhile": (replace(STOPPED, second_fault=range(70, 75)), ""),
     "a group stands still": (Story(uncommitted=range(60, 95)), "no-progress"),
     "a group stands still to the end": (Story(uncommitted=range(60, 240)), "no-progress"),
     "the workers of one protocol stand still": (Story(unsettled=range(60, 95)), "no-progress"),
@@ -198,6 +209,8 @@ MUTANTS = [
     (liveness, ".difference(fault.nodes)", "", "all goes well"),
     (liveness, " and fault.hit", "", "health names nobody for a fault without effect"),
     (liveness, " and fault.no_majority_from is None", "", "writes fail without a majority"),
+    (liveness, "max(since, stop.healed)", "since", "a writer goes on within a minute of a full stop"),
+    (liveness, "min(until, next_fault)", "until", "a writer is silent, but the cluster stops again meanwhile"),
     (liveness, "if is_calm and ", "if ", "another fault comes before it is back"),
     (liveness, 'one["time"] >= due', "True", "the run ends before the node is back"),
 ]
