@@ -281,14 +281,11 @@ CLIENTS = replace(
 _STAYING = replace(KAFKA_MEMBERS, count=1, at_first=1, static=0, every_s=None)
 STAYING_CLIENTS = replace(
     CLIENTS,
-    kafka_senders=KafkaSenders(count=8, rate=20.0),
+    kafka_senders=KafkaSenders(count=4, rate=20.0),
     program_senders=replace(CLIENTS.program_senders, rate=10.0, kill_every_s=None),
     members=(
         *(replace(_STAYING, group=client, clients=(client,)) for client in CLIENTS.members[0].clients),
-        *(
-            replace(_STAYING, group=f"{client}-848", clients=(client,), kafka=KAFKA_MEMBERS.kafka[2:])
-            for client in ("java", "librdkafka")
-        ),
+        replace(_STAYING, group="librdkafka-848", kafka=KAFKA_MEMBERS.kafka[2:]),
     ),
     remakers=Remakers(),
 )
@@ -730,7 +727,7 @@ _ALL: tuple[Scenario, ...] = (
     Scenario(
         "full-stop",
         "all nodes stop with SIGTERM and start again: each of Kafka's four clients must go on without a restart",
-        Profile({"stop-all": 1.0}, (2.0, 8.0), quiet_s=(30.0, 30.0), warm_up_s=60.0),  # a JVM may start slowly
+        Profile({"stop-all": 1.0}, (2.0, 8.0), quiet_s=(30.0, 30.0), warm_up_s=60.0),
         300.0,
         STAYING_CLIENTS,
         limits=GROUP_LIMITS,

@@ -33,6 +33,7 @@ def live(plan: SenderPlan, connection: socket.socket, reader: Iterable[bytes]) -
             "log_level": 0,
         }
     )
+    voice.ready()
     try:
         while (order := _next(orders, producer))["order"] == "send":
             _send(producer, voice, order)

@@ -48,6 +48,10 @@ class Voice:
         """Report that a commit has failed, or that its outcome is unknown."""
         self._send_line({"commit": number, "end": kind, **_error_fields(error)})
 
+    def ready(self) -> None:
+        """Report that a sender has made its producer."""
+        self._send_line({"ready": True})
+
     def sent(self, value: int, offset: int) -> None:
         """Report that a record was acknowledged."""
         self._send_line({"sent": value, "offset": offset})

@@ -174,6 +174,7 @@ async def _send(plan: SenderPlan, voice: Voice, orders: Orders) -> None:
         bootstrap_servers=plan.bootstrap, client_id=f"chaos-{os.getpid()}", enable_idempotence=True, linger_ms=5,
         request_timeout_ms=60_000,
     )  # fmt: skip
+    voice.ready()
     try:
         await producer.start()
         while (order := await orders.records.get()) is not None:

@@ -6,5 +6,6 @@ penstock.chaos.member.program and penstock.chaos.member.voice. It writes each li
 when its input ends. `clock_zero` is CLOCK_MONOTONIC, in seconds, when the history began.
 
 A program that sends gets an order for each record, `{"order": "send", "value": …, "topic": …, "partition": …}`. When it
-knows the outcome, it reports `{"sent": value, "offset": …}`, or the same with `error` and `message`.
+knows the outcome, it reports `{"sent": value, "offset": …}`, or the same with `error` and `message`. Its first
+line is `{"ready": true}`, when it has made its producer.
 """

@@ -27,6 +27,8 @@ class ProgramSender(Process):
         self._options = common.options.program_senders
         self._partitions = common.partitions(self._options.topics)
         self._pending: dict[int, tuple[Pending, TopicPartition]] = {}
+        self._is_ready = False
+        """The present program has made its producer. Before that, a record would wait for it, not for the cluster."""
         self._has_answered = False
         self._kill_at = 0.0
         """When the present program is killed."""
@@ -35,11 +37,13 @@ class ProgramSender(Process):
         """See Process."""
         async with Nursery() as nursery:
             while not self.is_stopping:
+                self._is_ready = False
                 life = await nursery.birth(self._plan(), self._on_line)
                 self._kill_at = inf if self._options.kill_every_s is None else self.recorder.now() + FIRST_ANSWER_S
                 self._has_answered = False
                 while await self.pause(1 / self._options.rate) and not self._is_due(life):
-                    self._send(life)
+                    if self._is_ready:
+                        self._send(life)
                 if not self.is_stopping:
                     life.kill()
                 await self._end(life)
@@ -79,6 +83,7 @@ class ProgramSender(Process):
     def _on_line(self, line: dict[str, Any]) -> None:
         """Handle a line; see penstock.chaos.programs."""
         if "sent" not in line:
+            self._is_ready |= "ready" in line
             if line.get("fatal"):
                 self.common.fault(f"{self.name} ended by {line['error']}: {line['message']}")
             return

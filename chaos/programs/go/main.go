@@ -179,6 +179,7 @@ func send() error {
 	if err != nil {
 		return err
 	}
+	say(line{"ready": true})
 	for one := range records {
 		record := &kgo.Record{Topic: one.Topic, Partition: one.Partition, Value: []byte(strconv.FormatInt(one.Value, 10))}
 		client.Produce(context.Background(), record, func(record *kgo.Record, err error) {

@@ -113,6 +113,7 @@ public final class KafkaProgram {
     /** Sends what it is told to. */
     static void send() throws InterruptedException {
         try (var producer = producer("linger.ms", 5, "delivery.timeout.ms", 60_000, "request.timeout.ms", 10_000)) {
+            say(line("ready", true));
             while (!leaving || !records.isEmpty()) {
                 JsonNode order = records.poll(50, TimeUnit.MILLISECONDS);
                 if (order == null) continue;

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.long
 OUTCOMES = """
 import json, sys
 def tell(**line): print(json.dumps(line), flush=True)
+tell(ready=True)
 values = [json.loads(sys.stdin.readline())["value"] for _ in range(3)]
 tell(sent=values[0], offset=7)
 tell(sent=values[1], error="TimeoutException", message="too late")
