@@ -103,6 +103,10 @@ def test_rule_49_a_member_without_a_session_finishes_only_a_job_that_it_has_had(
     assert stand.settle(accepted, worker="ada", by_member=True) == [OK]
 
 
-def test_the_mutant_any_member_finishes_is_caught():
-    with Edit(Entry, "was_given", "member in self.lost_by", "True").apply(), pytest.raises(AssertionError):
+MUTANTS = {"any member finishes": Edit(Entry, "was_given", "member in self.lost_by", "True")}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_each_mutant_is_caught(name):
+    with MUTANTS[name].apply(), pytest.raises(AssertionError):
         test_rule_49_a_member_without_a_session_finishes_only_a_job_that_it_has_had()
