@@ -1,7 +1,6 @@
 """Delivers the records of producers that are still open when the process ends, or says how many it gives up.
 
 Holds each open producer, so none is garbage collected with its records. A forked process holds none of its parent's.
-A consumer's automatic commits wait for these producers too, since a process that is killed runs nothing at its end.
 Never commits a transaction.
 
 | how the process ends | what runs |
@@ -25,8 +24,8 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import FrameType
@@ -67,8 +66,6 @@ class ProducerExitHooks:
     """Warns of all records without a result, for this reason. Needs no event loop."""
     disown: Callable[[], None]
     """Called in a forked child, to make sure that the producer sends nothing there."""
-    deliver: Callable[[], Coroutine[Any, Any, None]]
-    """Like `flush`, but it warns of nothing."""
     has_own_loop: bool = False
     """The loop is that of the blocking clients: it runs, or is about to."""
     closed: concurrent.futures.Future[None] = field(default_factory=concurrent.futures.Future)
@@ -77,9 +74,6 @@ class ProducerExitHooks:
 
 _raise_signal = signal.raise_signal
 _open: dict[ProducerExitHooks, None] = {}
-_given_up = [0]
-_blocked: list[asyncio.AbstractEventLoop | None] = []
-"""See `blocking_own_loop`."""
 _last_tasks: list[LoopShutdownTask] = []
 """They keep uvicorn's loop running until its signal has ended the process."""
 _watched: set[str] = set()
@@ -102,40 +96,6 @@ def closed(producer: ProducerExitHooks) -> None:
     _open.pop(producer, None)
     with suppress(concurrent.futures.InvalidStateError):
         producer.closed.set_result(None)
-
-
-def note_given_up() -> None:
-    """Note that a producer closes with records for which it has waited in vain."""
-    _given_up[0] += 1
-
-
-def times_given_up() -> int:
-    """Return how often that has happened in this process."""
-    return _given_up[0]
-
-
-@contextmanager
-def blocking_own_loop() -> Iterator[None]:
-    """Mark a blocking call. If a coroutine makes it, the producers of its loop can deliver only afterwards."""
-    _blocked.append(loop := asyncio._get_running_loop())  # noqa: SLF001 - asyncio exports it; None is no error here
-    try:
-        yield
-    finally:
-        _blocked.remove(loop)
-
-
-async def wait_for_producers(timeout_s: float) -> bool:
-    """Have the producers of this process send what they have taken. Return whether all has a result in time."""
-    busy = [one for one in list(_open) if one.loop.is_running() and one.loop not in _blocked and one.is_busy()]
-    calls = [(one, _submit(one, one.deliver())) for one in busy]
-    waits = [asyncio.wrap_future(call) for one, call in calls if call is not one.closed]
-    try:
-        if waits:
-            await asyncio.wait(waits, timeout=timeout_s)
-        return all(wait.done() for wait in waits)
-    finally:
-        for wait in waits:
-            wait.cancel()
 
 
 def flush_all() -> None:

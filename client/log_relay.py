@@ -210,7 +210,7 @@ def defer(call: Callable[[], object]) -> bool:
 
 def catch_up(stuck_ms: int = STUCK_MS) -> None:
     """Wait until the queued lines are handled, unless the caller may hold a handler's lock, or a handler is stuck."""
-    if lines and _thread.get_ident() not in _diverted and not _is_in_handler():
+    if lines and _thread.get_ident() not in _diverted and not is_in_handler():
         all(_is_handled(line, stuck_ms) for line in lines.copy())
 
 
@@ -231,7 +231,8 @@ def _relayed_here() -> SimpleNamespace | None:
     return None
 
 
-def _is_in_handler() -> bool:
+def is_in_handler() -> bool:
+    """Return whether the caller is a log handler, or a sink of loguru."""
     return _relayed_here() is not None or _is_logging()
 
 

@@ -5,6 +5,7 @@ import contextlib
 import sys
 import traceback
 from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextvars import Context
 from typing import Any
 
 from penstock.protocol.tasks import spawn as spawn
@@ -41,6 +42,15 @@ def call_on(loop: asyncio.AbstractEventLoop, act: Callable[[], None]) -> None:
         act()
     else:
         loop.call_soon_threadsafe(act)
+
+
+def call_soon_on(loop: asyncio.AbstractEventLoop, act: Callable[[], None], context: Context | None = None) -> None:
+    """Schedule `act` from any thread, unless the loop is closed. In the loop's own thread, that wakes nobody."""
+    with contextlib.suppress(RuntimeError):
+        if asyncio._get_running_loop() is loop:  # noqa: SLF001 - as above
+            loop.call_soon(act, context=context)
+        else:
+            loop.call_soon_threadsafe(act, context=context)
 
 
 def is_called_by(package: str) -> bool:

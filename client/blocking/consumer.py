@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
@@ -10,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar, cast
 
-from penstock.client import exits
 from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.producer import Producer
 from penstock.client.clock import real_monotonic_s
@@ -33,6 +33,7 @@ from penstock.client.consumer.queue.jobs import Job
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UndecodableRecordError
+from penstock.client.producer.output_watcher import blocking_own_loop
 from penstock.client.records import CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
 from penstock.protocol.tuples import new
 
@@ -106,6 +107,7 @@ class BlockingGroupPoller:
                 partition = new(TopicPartition, (record.topic, record.partition))
                 self._group.positions.hand_out(partition, record.offset + 1, record.leader_epoch)
                 return record
+            self._runtime.note_poll()
             self._run(soon(self._look_again))
             self.tell_changes()
             if not self._lookahead:
@@ -113,6 +115,7 @@ class BlockingGroupPoller:
 
     def poll(self, read: Callable[[float], Coroutine[Any, Any, list[T]]], timeout_s: float) -> list[T]:
         """Return what `read` returns within the timeout. `read` returns early when the assignment changes."""
+        self._runtime.note_poll()
         self._run(soon(self._rewind))  # it also notes that the records handed out so far are done
         until_s = real_monotonic_s() + timeout_s
         while True:
@@ -145,6 +148,7 @@ class BlockingGroupPoller:
 
     def tell_closing(self) -> None:
         """Tell the listener that all partitions are revoked."""
+        self._group.is_closing = True
         change = self._run(self._group.rebalances.final_revocation())
         if change is not None:
             waited = call_listener(self._group.rebalances.listener, change)
@@ -247,6 +251,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         """Yield records as they come. Leaving the loop loses none: the position is after the last one yielded."""
         polling, group = self._runtime.polling, self._group
         while (queue := self._runtime.queue) is not None:
+            self._runtime.note_poll()
             yield self._run(queue.next())
         while group is not None:
             yield group.next()
@@ -268,13 +273,17 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         """See penstock.client.Consumer.close."""
         if self._thread is not None:
             self._run(soon(self.processor.check_ending))
+            is_orderly = sys.exception() is None
             try:
                 self._run(self.processor.end())
                 self._tell_closing()
+            except BaseException:
+                is_orderly = False
+                raise
             finally:
                 try:
-                    with exits.blocking_own_loop():
-                        self._run(self._close(leave=leave, told=True))
+                    with blocking_own_loop():
+                        self._run(self._close(leave=leave, told=True, is_orderly=is_orderly))
                 finally:
                     self._stop()
                     self._lookahead.clear()
@@ -341,6 +350,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         """See penstock.client.Consumer.poll."""
         polling, queue = self._runtime.polling, self._runtime.queue
         if queue is not None:
+            self._runtime.note_poll()
             return self._run(queue.poll(max_records, timeout))
         max_records = POLL_RECORDS if max_records is None else max_records
         if self._group is not None:
@@ -406,6 +416,11 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     def statistics(self) -> ProcessingStatistics:
         """See penstock.client.Consumer.statistics. Any thread may call it."""
         return self._run(soon(lambda: self.processor.statistics))
+
+    def commit(self, offsets: Offsets | None = None) -> None:
+        """See penstock.client.Consumer.commit."""
+        with blocking_own_loop():
+            self._run(self._runtime.commit(offsets))
 
     def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
         """See penstock.client.Consumer.commit_soon; `on_done` is called on the background thread."""
@@ -498,18 +513,6 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     ) -> None:
         """Subscribe to these topics instead of the present ones. A `listener` replaces the present one."""
         self._run(self._runtime.in_group("subscribe()").subscribe(subscribed(topics, pattern), listener))
-
-    def commit(self, offsets: Offsets | None = None) -> None:
-        """Commit all records that were handed out, or these offsets. Return when they are durable.
-
-        Raises CommitFailedError if the member has lost some of the partitions: the others are committed. Raises
-        OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
-
-        With a queue: settle nothing, and return when all settlements so far are durable. Raises LeaseLostError if
-        some since the last commit were refused because their lease had ended; the others count. A late `done` is
-        refused only if the job was finished, given up or reset meanwhile.
-        """
-        self._run(self._runtime.commit(offsets))
 
     def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
         """Return the group's committed offsets from its coordinator, with None where nothing was committed."""

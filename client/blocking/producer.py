@@ -21,7 +21,7 @@ from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.loop_thread import EventLoopThread, unlocked
 from penstock.client.blocking.record_sender import (
     BlockingRecordSender,
-    QueuedRecord,
+    CheckedRecord,
     size_of,
 )
 from penstock.client.checks import invalid, not_open
@@ -29,9 +29,11 @@ from penstock.client.errors import ClientClosedError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.producer import producer as _producer
 from penstock.client.producer import transaction as _transaction
-from penstock.client.producer.deliveries import warn
 from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
+from penstock.client.producer.losses import warn
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
+from penstock.client.producer.output_watcher import blocking_own_loop
+from penstock.client.producer.outputs import outputs_here
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
 from penstock.client.schemas.schema import SchemaArgument
@@ -73,13 +75,15 @@ class Transaction(BlockingRecordSender[V, K]):
         self._is_committing = kind is None and self._refusal is None
         self._refuse()
         try:
-            self._run(self._finish(kind))
+            with blocking_own_loop():
+                self._run(self._finish(kind))
         finally:
             self._release()
 
     def commit_offsets(self, consumer: TransactionalConsumer, offsets: Offsets | None = None) -> None:
         """See penstock.client.Transaction.commit_offsets."""
-        self._run(self._inner.commit_offsets(consumer, offsets))
+        with blocking_own_loop():
+            self._run(self._inner.commit_offsets(consumer, offsets))
 
     def abort(self) -> None:
         """See penstock.client.Transaction.abort."""
@@ -102,7 +106,7 @@ class Transaction(BlockingRecordSender[V, K]):
             self._refusal = invalid("the transaction has ended: begin the next one")
             self._changed.notify_all()
 
-    def _hand_over_late(self, record: QueuedRecord) -> None:
+    def _hand_over_late(self, record: CheckedRecord) -> None:
         """Accept a record that a callback sends during the commit, which takes records until all results are in."""
         if not self._is_committing or self._thread is None or not self._thread.is_current():
             super()._hand_over_late(record)  # raises
@@ -110,7 +114,9 @@ class Transaction(BlockingRecordSender[V, K]):
             if self._drain_due:  # the record comes after those in the queue
                 if not self._has_room():
                     raise self._full(in_callback=True)
-                self._handed.append(record)
+                outputs = outputs_here(self._inner._handle, record[0])
+                outputs.pending += 1
+                self._handed.append((record, outputs))
                 self._handed_bytes += size_of(record)
                 return
         topic, value, key, headers, stamp, partition, _, waiter = record
@@ -154,6 +160,7 @@ class Producer(BlockingRecordSender[V, K]):
         transaction_timeout_ms: int = DEFAULT_TRANSACTION_TIMEOUT_MS,
         client_id: str | None = None,
         tracing: bool = False,
+        holds_commits: bool = True,
         value_schema: SchemaArgument[V] = None,
         key_schema: SchemaArgument[K] = None,
     ) -> None:
@@ -178,6 +185,7 @@ class Producer(BlockingRecordSender[V, K]):
             transactional_id=transactional_id,
             transaction_timeout_ms=transaction_timeout_ms,
             client_id=client_id,
+            holds_commits=holds_commits,
         )
 
     def __enter__(self) -> Self:
@@ -212,7 +220,7 @@ class Producer(BlockingRecordSender[V, K]):
                 return
             with self._changed, self._starting:
                 if self._thread is None and self._opening is None:
-                    self._renew()
+                    self._inner._renew()
                     self._start_later(self._open)
                     self._refusal = None
                 if self._opening is not None:  # else the next close has begun
@@ -264,17 +272,14 @@ class Producer(BlockingRecordSender[V, K]):
 
     def _open_now(self) -> None:
         if self._thread is None:
-            self._renew()
+            self._inner._renew()
             self._start(self._open)
             text = "this producer has a transactional_id: use `with producer.transaction() as tx`, and tx.send"
             self._refusal = invalid(text)
 
-    def _renew(self) -> None:
-        self._inner._lifecycle = ProducerLifecycle(self._inner._refuse_more)
-
     def _leave(self, pid: int) -> None:
         super()._leave(pid)
-        self._renew()
+        self._inner._renew()
 
     def _started_on(self, thread: EventLoopThread) -> None:
         lifecycle = self._inner._lifecycle
@@ -287,7 +292,6 @@ class Producer(BlockingRecordSender[V, K]):
                 lambda: True,  # `is_busy`: records may be waiting in the queue
                 self._give_up,
                 lifecycle.disown,
-                lifecycle.deliver,
                 has_own_loop=True,
             )
         )
@@ -344,6 +348,7 @@ class Producer(BlockingRecordSender[V, K]):
         if self._inner._lifecycle.state is not State.NEW:
             self._inner._lifecycle.give_up(why)
         else:  # a callback has blocked the loop since before the first `send`
+            self._inner._handle.close()
             given_up = counted(len(self._handed), "record", commas=False)
             warn(f"a producer gave up {given_up} that nobody waited for: {why}")
 

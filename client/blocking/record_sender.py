@@ -10,11 +10,13 @@ import contextlib
 import logging
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
 from itertools import repeat, starmap
+from operator import itemgetter
 from types import CodeType
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias
 
@@ -27,6 +29,7 @@ from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter, NoLingerCallback
 from penstock.client.producer.futures import FailedFuture
 from penstock.client.producer.options import OnDelivery
+from penstock.client.producer.outputs import Outputs, numbers, outputs_here, sender_here
 from penstock.client.producer.record_sender import send_traced
 from penstock.client.producer.record_types import (
     DEFERRING,
@@ -51,13 +54,16 @@ RECORDS_A_TURN = 500
 """How many records the background thread takes from the queue before it lets its event loop run."""
 _NO_HEADERS: Headers = ()
 
-QueuedRecord: TypeAlias = tuple[
+CheckedRecord: TypeAlias = tuple[
     str, bytes | None, bytes | None, Headers, int, int | None, str | None, OnDelivery | None
 ]
-"""A record in the queue: topic, value, key, headers, timestamp, partition, request_id, request id and callback."""
+"""A record: topic, value, key, headers, timestamp, partition, request id and callback."""
+
+QueuedRecord: TypeAlias = tuple[CheckedRecord, Outputs]
+"""A record in the queue, and the outputs in which it is pending."""
 
 UncheckedRecord: TypeAlias = tuple[str, Any, Any, Headers, int, int | None, str | None, OnDelivery | None]
-"""A QueuedRecord as the application passes it. Key and value may be bytes, objects with a schema, or invalid."""
+"""A CheckedRecord as the application passes it. Key and value may be bytes, objects with a schema, or invalid."""
 
 
 class BlockingRecordSender(BlockingClient, Generic[V, K]):
@@ -124,7 +130,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
     ) -> "Future[Delivery]":
         """Send a record. `result()` of the future returns the delivery, or raises its error.
 
-        If you drop the future, the next `flush` or `close` raises the record's failure.
+        If you drop the future, your next `flush` or commit raises the record's failure, or else `close`.
 
         Waits only while the buffer is full, or nodes ask the producer to slow down. In a callback, which must not wait,
         a full buffer raises BufferFullError, and `result()` of a record without a result raises RuntimeError.
@@ -246,7 +252,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if EventLoopThread.defers(self.flush, timeout):
             return
         try:
-            self._run(self._inner.flush(timeout))
+            self._run(self._inner._flush_for(sender_here(), timeout))  # noqa: SLF001  it is there for this class
         finally:
             self._futures.recover()
 
@@ -285,6 +291,9 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         size = len(value or b"") if key is None else len(value or b"") + len(key)
         if self._thread is None or uwsgi.IS_HOST:
             self._begin()
+        outputs = outputs_here(self._inner._handle, topic)  # noqa: SLF001  applications have no use for it
+        if type(waiter) is _Setter:
+            outputs.last_future = weakref.ref(waiter.future)
         with self._changed:
             while self._refusal is None and (  # as in _has_room: this saves a call for each record
                 self._handed_bytes >= HANDOVER_BYTES or len(self._handed) >= HANDOVER_RECORDS
@@ -296,8 +305,11 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             if self._refusal is None and (thread := self._thread) is not None:
                 # Make no call between the check and `append`: a signal handler could run in it, and close the producer.
                 self._handed_bytes += size
+                outputs.pending += 1
                 try:
-                    self._handed.append(record)
+                    self._handed.append((record, outputs))
+                    if outputs.number <= numbers.sealed:
+                        outputs.enlist()
                     if (not self._drain_due or self._is_waking) and self._handed:
                         self._drain_due = self._is_waking = True
                         thread.call_soon(self._begin_drain)
@@ -311,7 +323,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                 return
         self._hand_over_late(record)
 
-    def _checked(self, record: UncheckedRecord) -> QueuedRecord:
+    def _checked(self, record: UncheckedRecord) -> CheckedRecord:
         """Check a record, and return it in a form that the program cannot change."""
         topic, value, key, headers, stamp, partition, request_id, waiter = record
         check_record(topic, value, key, headers, partition)
@@ -364,7 +376,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             self._registering.discard(topic)
             self._changed.notify_all()
 
-    def _hand_over_late(self, record: QueuedRecord) -> None:  # noqa: ARG002 - a transaction takes some
+    def _hand_over_late(self, record: CheckedRecord) -> None:  # noqa: ARG002 - a transaction takes some
         """Refuse a record that is sent after closing."""
         raise self._refusal or ClientClosedError(Reason.NOT_SERVING, "the producer is closed")
 
@@ -398,41 +410,46 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
     async def _pass_on(self) -> None:
         """Return when the queue is empty. After an exception, the next call goes on with the next record."""
         while True:
-            for record in self._rest:
-                await self._take_over(record)
+            for record, outputs in self._rest:
+                try:
+                    await self._take_over(record, outputs)
+                finally:
+                    outputs.settle()
             self._passed = self._taken
             self._has_passed.set()
             passed_turn, self._turn = self._turn, []
             self._end_linger(passed_turn)
             if len(passed_turn) == RECORDS_A_TURN:
                 await let_loop_run()
-            elif passed_turn and (self._handed or type(passed_turn[-1][-1]) is not NoLingerCallback):
+            elif passed_turn and (self._handed or type(passed_turn[-1][0][-1]) is not NoLingerCallback):
                 await asyncio.sleep(0)  # more may follow, unless the only sender waits for its delivery
             with self._changed:
                 # Pop the next turn's records in one call into C, which a signal handler cannot interrupt.
                 self._turn = list(starmap(self._handed.popleft, repeat((), min(RECORDS_A_TURN, len(self._handed)))))
                 self._rest = iter(self._turn)
                 self._taken += len(self._turn)
-                self._handed_bytes -= sum(map(size_of, self._turn))
+                self._handed_bytes -= sum(map(size_of, map(itemgetter(0), self._turn)))
                 self._changed.notify_all()
                 if not self._turn:
                     self._drain_due = False
                     return
 
     def _end_linger(self, batch: Sequence[QueuedRecord]) -> None:
-        for topic, _, key, _, _, partition, _, waiter in batch:
+        for (topic, _, key, _, _, partition, _, waiter), _ in batch:
             if type(waiter) is NoLingerCallback and not waiter.is_settled:  # a record that was refused has no batch
                 try:
                     self._inner.end_linger(topic, key, partition)
                 except Exception:  # noqa: BLE001 - one record must not stop those after it
                     _LOG.exception("a record of topic %s lingers although its caller waits", topic)
 
-    async def _take_over(self, record: QueuedRecord) -> None:
+    async def _take_over(self, record: CheckedRecord, outputs: Outputs) -> None:
         """Give one record to the asyncio producer, waiting for room. If it is refused, its callback gets the error."""
         topic, value, key, headers, stamp, partition, request_id, waiter = record
+        inner = self._inner
         while True:
+            inner._handed_over = outputs  # noqa: SLF001  it is there for this class alone
             try:
-                self._inner.send_nowait(
+                inner.send_nowait(
                     topic,
                     value,
                     key=key,
@@ -443,13 +460,16 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                     on_delivery=waiter,
                 )
             except BufferFullError:
-                with contextlib.suppress(PenstockError):  # the next attempt raises it
-                    await self._inner.wait_for_room()
+                pass
             except Exception as error:  # noqa: BLE001 - one record must not stop those after it
-                self._inner.refuse(waiter, refusal_of(error))
+                inner.refuse(waiter, refusal_of(error))
                 return
             else:
                 return
+            finally:
+                inner._handed_over = None  # noqa: SLF001  as above
+            with contextlib.suppress(PenstockError):  # the next attempt raises it
+                await inner.wait_for_room()
 
     def _queued_records(self) -> int:
         """See RecordIntake."""
@@ -544,14 +564,14 @@ class _DeliveryFuture(Future[Delivery]):
 class _Setter(FutureSetter):
     """Passes the result of a record to its future, and lets go of that: the queue may have the record for longer."""
 
-    __slots__ = ("_future",)
+    __slots__ = ("future",)
 
     def __init__(self, future: _DeliveryFuture) -> None:
-        self._future = future
+        self.future = future
 
     def __call__(self, delivery: Delivery | None, error: PenstockError | None) -> FailedFuture | None:
-        future = self._future
-        del self._future
+        future = self.future
+        del self.future
         if error is None and vars(future).setdefault("_first", delivery) is delivery:
             return None
         future.completer.complete(future, delivery, error)
@@ -596,6 +616,6 @@ def _raise(error: Exception) -> None:
     raise error
 
 
-def size_of(record: QueuedRecord) -> int:
+def size_of(record: CheckedRecord) -> int:
     """Return how much the record adds to the queue's bytes."""
     return len(record[1] or b"") + len(record[2] or b"")

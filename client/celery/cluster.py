@@ -72,7 +72,7 @@ class Cluster:
         bootstrap, credentials = self.settings.bootstrap, self._credentials
         clients = _Clients(
             blocking.Admin(bootstrap, credentials=credentials, timeout_ms=timeout_ms),
-            blocking.Producer(bootstrap, credentials=credentials, delivery_timeout_ms=timeout_ms),
+            blocking.Producer(bootstrap, credentials=credentials, delivery_timeout_ms=timeout_ms, holds_commits=False),
         )
         clients.admin.open()
         clients.producer.open()

@@ -171,10 +171,11 @@ class ConsumerBase(Generic[V, K]):
         self._opened = runtime
         child_signals.opened(self.processor)
 
-    async def _close(self, *, leave: bool, told: bool) -> None:
+    async def _close(self, *, leave: bool, told: bool, is_orderly: bool) -> None:
         """Close the runtime. With `leave`, the member leaves its group.
 
-        `told` means that the listener already knows that all partitions are revoked.
+        `told` means that the listener already knows that all partitions are revoked. `is_orderly` means that no
+        exception is under way.
         """
         runtime = self._opened
         if runtime is None or not runtime.is_open:
@@ -182,7 +183,7 @@ class ConsumerBase(Generic[V, K]):
         self.processor.check_ending()  # raises inside a handler, which would wait for its own end
         try:
             await self.processor.end()
-            await runtime.finish(told=told)
+            await runtime.finish(told=told, is_orderly=is_orderly)
         finally:  # also if this is cancelled
             self.processor.forget_stop()
             child_signals.closed(self.processor)

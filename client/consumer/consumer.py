@@ -4,6 +4,7 @@ Without a group it commits nothing: the application keeps the positions. Cancell
 record. This module has only the methods; `runtime` does the work and owns the tasks.
 """
 
+import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Literal, Self, TypeAlias, cast
 
@@ -122,11 +123,13 @@ class Consumer(ConsumerBase[V, K]):
 
         The worker of a queue sends its settlements, and puts back the jobs that it has not settled.
 
+        Both wait 5 s for the records that were sent for these inputs, and raise a failure that nobody has seen.
+
         A static member keeps its partitions until its session timeout. With `leave=False` any member does.
         """
         self._drop_orphan()
         try:
-            await self._close(leave=leave, told=False)
+            await self._close(leave=leave, told=False, is_orderly=sys.exception() is None)
         finally:
             if self._opened is not None and not self._opened.is_open:
                 self._left = iter(())
@@ -199,6 +202,7 @@ class Consumer(ConsumerBase[V, K]):
         longer. A program that holds suspects in their last delivery gets only a limited number of those.
         """
         runtime = self._runtime
+        runtime.note_poll()
         if runtime.queue is not None:
             return await runtime.queue.poll(max_records, timeout)
         return await runtime.polling.poll(POLL_RECORDS if max_records is None else max_records, timeout)
@@ -210,6 +214,7 @@ class Consumer(ConsumerBase[V, K]):
     ) -> list[FetchedBatch]:
         """Return whole batches. This is the fastest way to read: records are parsed only when you ask for them."""
         self._runtime.check_no_queue("poll_batches()")
+        self._runtime.note_poll()
         return await self._runtime.polling.poll_batches(max_batches, timeout)
 
     def __aiter__(self) -> Self:
@@ -225,6 +230,7 @@ class Consumer(ConsumerBase[V, K]):
         if runtime.group is not None:
             return await runtime.polling.next_in_group(runtime.group)
         if runtime.queue is not None:
+            runtime.note_poll()
             return await runtime.queue.next()
         record, self._left = await runtime.polling.next()
         return record
@@ -280,6 +286,9 @@ class Consumer(ConsumerBase[V, K]):
     async def commit(self, offsets: Offsets | None = None) -> None:
         """Commit all records that were handed out, or these offsets. Return when they are durable.
 
+        Like a flush, it first waits for the records that were sent for them. If one has failed and the program has
+        not seen that, its error is raised, nothing is committed, and the consumer reads again from its last commit.
+
         Raises CommitFailedError if the member has lost some of the partitions: the others are committed. Raises
         OutcomeUnknownError or RequestTimeoutError after request_timeout_ms.
 
@@ -318,6 +327,9 @@ class Consumer(ConsumerBase[V, K]):
 
     def done(self, *jobs: JobOrMany) -> None:
         """Settle jobs as done. Also takes collections: `done(await consumer.poll())`.
+
+        This does not wait. A job is done once the records are stored that the caller has sent since it got the job. If
+        one fails, the job comes again, and the next poll, `commit` or `close` raises the error.
 
         Settlements are gathered and sent within 100 ms, and `commit` waits until they are durable. Only the first one
         of a job counts. Handlers may call it, also from their threads. Call it also if the lease has ended: the job
@@ -372,6 +384,9 @@ class Consumer(ConsumerBase[V, K]):
         is handled at least once. Without a group nothing is committed. Coroutine functions run on the event loop, other
         handlers in threads.
 
+        A record is done when its handler has returned, and the records that it has sent are stored. If one of those
+        fails and the handler has not seen that, the handler has failed.
+
         It runs until `stop`, `close`, cancellation, an error of a poll, or a record at which `on_failure` stops
         (HandlerError). The consumer's position is then the first record that is not done. After a stop or a rebalance,
         later records that are done are noted in the commit. The next process() leaves them out, unless its program has
@@ -396,8 +411,8 @@ class Consumer(ConsumerBase[V, K]):
         - `alter_queue`: if the policy has more `attempts` than the queue has `max_deliveries`, raise that setting
           instead of InvalidRequestError. It needs the right to alter the queue.
 
-        With a queue, a job is done when its handler returns, unless the handler has settled it. Leases are extended
-        meanwhile. Only an ordered queue keeps keys in order, and jobs without a key have none. `max_in_flight` limits
+        With a queue, a job is done likewise, unless the handler has settled it. Until then, its lease is
+        extended. Only an ordered queue keeps keys in order, and jobs without a key have none. `max_in_flight` limits
         the jobs that are held, and `cancel_lost` cancels the handlers whose lease is over.
         """
         config = ProcessConfig(

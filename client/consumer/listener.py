@@ -35,6 +35,10 @@ def check_listener(listener: RebalanceListener | None) -> None:
 class RevocationDrainer(Protocol):
     """A handler of records in the background that finishes them before a partition is given up: `Consumer.process`."""
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether it takes no more records."""
+
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, int | CommitPoint]:
         """Finish the records of these partitions. Return the offsets to commit before the partitions are released.
 

@@ -19,6 +19,7 @@ from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.errors import InvalidRequestError, LogDamagedError, UndecodableRecordError
+from penstock.client.producer.outputs import work_for
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.reasons import Reason
 
@@ -118,6 +119,7 @@ class RecordPoller:
                 for record in self._left:
                     group.positions.hand_out(self._left_partition, record.offset + 1, record.leader_epoch)
                     return record
+            work_for(group.outputs)
             if await self._wait_for_data(None):
                 records = self._take(1)
                 if records:
@@ -167,6 +169,7 @@ class RecordPoller:
             elif group.is_pending:
                 return False
             self._check_open()
+            group.check_outputs()
             self._raise_error()
             if fetcher.ready and group.may_give():
                 return True
@@ -175,7 +178,9 @@ class RecordPoller:
             try:
                 with group.waiting():
                     async with asyncio.timeout_at(deadline_s):
-                        await fetcher.wait(lambda: group.is_pending or (bool(fetcher.ready) and group.may_give()))
+                        await fetcher.wait(
+                            lambda: group.is_pending or group.is_stopped or (bool(fetcher.ready) and group.may_give())
+                        )
             except TimeoutError:
                 has_timed_out = True
 

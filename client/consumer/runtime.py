@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Literal, NamedTuple
 
 from penstock.client.checks import invalid, not_open, one_of
-from penstock.client.consumer import seen_notes
+from penstock.client.consumer import read_topics, seen_notes
 from penstock.client.consumer.catch_up import ConsumerCatchUp
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.decoding_cursor import DeserializingCursor
@@ -36,6 +36,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_ends, find_places, readable_end
 from penstock.client.network.session import ClientSession
+from penstock.client.producer import outputs
 from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
@@ -169,6 +170,7 @@ class ConsumerRuntime:
         self.on_seek: Callable[[TopicPartition, int], int] = lambda _, offset: offset
         """Is told of each seek before it takes effect, and returns the offset at which reading goes on."""
         self._added: NewPartitionWatcher | None = None
+        self._is_working = False
         self._ends_deadline_ms: int | None = None
         """Until when `end_offsets` waits for transactions. A loop that asks after each poll must not wait each time."""
         self._held_back: set[TopicPartition] = set()
@@ -176,18 +178,23 @@ class ConsumerRuntime:
 
     async def start(self) -> None:
         """Start the tasks. A broker is needed only to read topics without a group or a queue."""
+        group, queue = self.settings.group, self.settings.queue
+        read_topics.readers[f"group {group.group}" if group else f"queue {queue.queue}" if queue else ""] = self
         self.session.start()
         if self.group is not None:
             self.group.start()
         elif self.settings.topics and self.queue is None:
             await self._follow(self.settings.topics)
 
-    async def finish(self, *, told: bool) -> None:
-        """Prepare to close. In a group, call the listener unless it was `told`, and commit."""
+    async def finish(self, *, told: bool, is_orderly: bool) -> None:
+        """Prepare to close. In a group, call the listener unless it was `told`, and commit.
+
+        If the close `is_orderly`, so that no exception is under way, raises the failure of an output.
+        """
         if self.group is not None:
-            await self.group.finish(told=told)
+            await self.group.finish(told=told, is_orderly=is_orderly)
         if self.queue is not None:
-            await self.queue.finish()
+            await self.queue.finish(is_orderly=is_orderly)
 
     async def close(self, *, leave: bool) -> None:
         """End all tasks. With `leave` the member leaves its group."""
@@ -224,6 +231,21 @@ class ConsumerRuntime:
         """Raise ClientClosedError after `close`."""
         if self.fetcher.is_closed:
             raise not_open("Consumer", is_async=True)
+
+    def note_poll(self) -> None:
+        """Note that the calling task or thread polls, so that what it sends is an output of this consumer's inputs."""
+        if self.group is not None:
+            outputs.work_for(self.group.outputs)
+        elif self.queue is not None:
+            if not self._is_working:
+                self.note_work()
+            outputs.work_for(self.queue.outputs)
+
+    def note_work(self) -> None:
+        """Let the jobs of a queue wait for the sends of all tasks and threads that may work on them."""
+        if self.queue is not None and self.dependencies.watches_exit and not self._is_working:
+            self._is_working = True
+            outputs.opened(self.queue.outputs)
 
     def check_no_queue(self, what: str) -> None:
         """Refuse the operation `what` for a queue's worker, with InvalidRequestError. Raises ClientClosedError too."""

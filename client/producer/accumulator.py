@@ -87,6 +87,8 @@ class PendingBatch:
         "keys",
         "lane",
         "memory",
+        "output_runs",
+        "outputs",
         "request_ids",
         "requests",
         "room",
@@ -130,6 +132,10 @@ class PendingBatch:
         """Runs of equal timestamps: the index of the first record, and the timestamp."""
         self.waiters: list[Waiter] = []
         """For each record, in order: the future or callback that gets its result, or None."""
+        self.outputs: Any = None
+        """The Outputs to which the last record belongs. The ledger sets it."""
+        self.output_runs: list[tuple[int, Any]] = []
+        """Runs of records that belong to the same Outputs: the index of the first record, and the Outputs."""
 
     def add(self, key: bytes | None, value: bytes | None, headers: Headers, timestamp_ms: int, waiter: object) -> bool:
         """Add a record if it fits and needs no further checks, as all its fields are plain. Return whether it did.
@@ -190,6 +196,11 @@ class PendingBatch:
     def stamps(self) -> list[int]:
         """The timestamps of the records, in order."""
         return unrolled(self.stamp_runs, len(self.waiters))
+
+    @property
+    def outputs_by_record(self) -> list[Any]:
+        """The Outputs of the records, in order. None for a first record whose `send` a signal handler has ended."""
+        return unrolled([(0, None), *self.output_runs], len(self.waiters))
 
 
 class PartitionBatchQueue:

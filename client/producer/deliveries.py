@@ -1,6 +1,6 @@
 """Reports the results of a producer's batches to the application's batch callbacks, record callbacks and futures.
 
-A failure that the program has no other way to see is kept for the next flush (see UnreportedFailures). An exception in
+A failure that the program has no other way to see is kept for its sender (see `losses`). An exception in
 a callback is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop.
 A callback that returns a coroutine or a generator has not run: that is logged too, and the records count as having no
 callback.
@@ -15,23 +15,19 @@ from itertools import count, repeat
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import NamedTuple
 
-from penstock.client import contexts, log_relay
-from penstock.client.errors import error_of, is_unknown
+from penstock.client import contexts
+from penstock.client.errors import error_of
 from penstock.client.producer.accumulator import PartitionBatchQueue, PendingBatch, RequestBatch, Waiter
-from penstock.client.producer.futures import FailedFuture, has_callback, is_asked, is_dropped, silence
+from penstock.client.producer.futures import FailedFuture, has_callback, silence
+from penstock.client.producer.losses import UnreportedFailures
 from penstock.client.producer.options import OnBatch, OnDelivery
+from penstock.client.producer.outputs import Outputs
 from penstock.client.producer.record_types import never_runs
 from penstock.client.records import NO_LEADER_EPOCH, NO_OFFSET, BatchDelivery, Delivery, DuplicateDelivery
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.wording import counted
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 
-WARN_AFTER_S = 10.0
-"""How long the application has to look at a failure. So an outage gives a warning at most this often."""
-MAX_FUTURES = 100_000
-"""The most failed futures that are kept. Beyond that, those not yet checked by the application count as ignored."""
-CLOSED = "the producer is closed"
 _LOG = logging.getLogger("penstock.client")
 _DURABILITY = {
     common_pb2.DURABILITY_COMMIT: "commit",
@@ -69,131 +65,6 @@ class NoLingerCallback:
         return self.settle(delivery, error)
 
 
-class UnreportedFailures:
-    """A producer's failures that were not reported to the application, and their warnings. Used from one event loop.
-
-    A failure counts as reported if a callback got it, if the application checked the record's future, or if `flush` or
-    `close` raised it. Each other failed record is counted in exactly one warning: when the producer closes, or after
-    WARN_AFTER_S.
-
-    `flush` and `close` raise the failures of records without a callback or future. A future that the application has
-    dropped without a look counts as none.
-    """
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._context = copy_context()
-        """The context in which the producer was opened. A loss is not logged in that of one sender."""
-        self._for_flush: PenstockError | None = None
-        self._for_flush_records = 0
-        self._plain = _FailedRecordCount()
-        """The failed records without a future or callback."""
-        self._unasked = _FailedRecordCount()
-        """The failed records whose futures are not kept any more."""
-        self._futures: list[FailedFuture] = []
-        """The failed futures that the application keeps or follows."""
-        self._doubtful: list[FailedFuture] = []
-        """The failed futures that it may have dropped. The next flush or warning decides that."""
-        self._timer: asyncio.TimerHandle | None = None
-
-    @property
-    def has_futures(self) -> bool:
-        """Whether futures have failed since the last warning."""
-        return bool(self._futures or self._doubtful)
-
-    def add(self, error: PenstockError) -> None:
-        """Note the failure of a record that has no future or callback."""
-        self._keep_for_flush(error)
-        self._warn_later()
-
-    def watch(self, failed: FailedFuture) -> None:
-        """Note the failure of a record that has a future."""
-        if len(self._futures) + len(self._doubtful) >= MAX_FUTURES:
-            self._count_futures()
-        (self._futures if failed.is_followed else self._doubtful).append(failed)
-        self._warn_later()
-
-    def take(self) -> PenstockError | None:
-        """Return the first failure of a record without a future or callback, once. The caller raises it."""
-        self._find_dropped()
-        error, self._for_flush = self._for_flush, None
-        if error is not None and self._for_flush_records > 1:
-            error.add_note(f"{self._for_flush_records} records failed since the last flush, this is the first error")
-        self._for_flush_records, self._plain = 0, _FailedRecordCount()
-        return error
-
-    def warn(self, occasion: str = "", unsettled: int = 0) -> None:
-        """Log one error if there is anything to report. `unsettled` counts records that will never get a result."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._count_futures()
-        counts, self._plain, self._unasked, self._timer = (
-            (self._plain, self._unasked),
-            _FailedRecordCount(),
-            _FailedRecordCount(),
-            None,
-        )
-        records = unsettled + sum(count.records for count in counts)
-        unknown = sum(count.unknown for count in counts)
-        if not records:
-            return
-        cause = next((count.cause.message for count in counts if count.cause is not None), "")
-        why = "; ".join(filter(None, (occasion, cause))) or CLOSED
-        maybe = f" ({'some' if unsettled else unknown} may be in the log)" if unknown or unsettled else ""
-        given_up = counted(records, "record", commas=False)
-        self._context.copy().run(warn, f"a producer gave up {given_up} that nobody waited for{maybe}: {why}")
-
-    def _warn_later(self) -> None:
-        if self._timer is None:
-            self._timer = self._loop.call_later(WARN_AFTER_S, self.warn)
-
-    def _keep_for_flush(self, error: PenstockError) -> None:
-        self._for_flush = self._for_flush or error
-        self._for_flush_records += 1
-        self._plain.add(error)
-
-    def _find_dropped(self) -> None:
-        """An application that has looked at one future has heard of that error, and may leave the others with it."""
-        doubtful, self._doubtful = self._doubtful, []
-        seen = {failed.error.message for failed in doubtful if is_asked(failed.future)}
-        for failed in doubtful:
-            if failed.error.message in seen or not is_dropped(failed):
-                self._futures.append(failed)
-            else:
-                silence(failed.future)
-                self._keep_for_flush(failed.error)
-
-    def _count_futures(self) -> None:
-        self._find_dropped()
-        futures, self._futures = self._futures, []
-        for future, error, _ in futures:
-            if not is_asked(future):
-                self._unasked.add(error)
-                silence(future)
-
-
-class _FailedRecordCount:
-    """A number of failed records."""
-
-    def __init__(self) -> None:
-        self.records = 0
-        self.unknown = 0
-        """How many of them may have been appended."""
-        self.cause: PenstockError | None = None
-        """The first error that says more than that the producer is closed."""
-
-    def add(self, error: PenstockError) -> None:
-        self.records += 1
-        self.unknown += is_unknown(error)
-        if self.cause is None and not error.message.endswith(CLOSED):
-            self.cause = error
-
-
-def warn(text: str) -> None:
-    """Log a loss as an error. The logger is made only now: logging.config disables those that exist when it runs."""
-    log_relay.watched(logging.getLogger("penstock.client")).error("%s", text)
-
-
 class _BatchPart(NamedTuple):
     """The records of a PendingBatch that have one request id, and so a result of their own."""
 
@@ -201,6 +72,7 @@ class _BatchPart(NamedTuple):
     waiters: list[Waiter]
     record_count: int
     stamps: list[int]
+    outputs_by_record: list[Outputs | None]
     has_waiters: bool = True
     requests: Sequence[RequestBatch] = ()
 
@@ -235,24 +107,24 @@ class DeliveryReporter:
     ) -> None:
         """Report the result of a batch. Without an answer and an error, it was sent with acks none."""
         if isinstance(answer, pb.RequestResults):
-            stamps = batch.stamps
+            stamps, outputs = batch.stamps, batch.outputs_by_record
             for request, result in zip(batch.requests, answer.results, strict=True):
                 waiters = batch.waiters[request.records]
-                part = _BatchPart(batch.lane, waiters, len(waiters), stamps[request.records])
+                part = _BatchPart(batch.lane, waiters, len(waiters), stamps[request.records], outputs[request.records])
                 refusal = error_of(result.error) if result.HasField("error") else None
                 self.tell(part, None if refusal else result.appended, refusal, append_time=append_time)
             _release_waiters(batch)
             return
         is_told = self._on_batch is not None and self._tell_batch(self._on_batch, batch, answer, error)
         if error is not None:
-            for waiter in batch.waiters:
+            for waiter, sent_as in zip(batch.waiters, batch.outputs_by_record, strict=True):
                 if waiter is not None or not is_told:
-                    self.refuse(waiter, error, is_told=is_told)
+                    self.refuse(waiter, error, sent_as, is_told=is_told)
             _release_waiters(batch)
         else:
             self._tell_success(batch, _NOT_ANSWERED if answer is None else answer, append_time=append_time)
 
-    def refuse(self, waiter: Waiter, error: PenstockError, *, is_told: bool = False) -> None:
+    def refuse(self, waiter: Waiter, error: PenstockError, outputs: Outputs | None, *, is_told: bool = False) -> None:
         """Report the failure of one record. `is_told` says that the batch callback has got it."""
         is_reported = is_told or self._are_observed
         if isinstance(waiter, asyncio.Future):
@@ -262,13 +134,13 @@ class DeliveryReporter:
             if is_reported:
                 silence(waiter)
             else:
-                self.losses.watch(FailedFuture(waiter, error, is_followed))
+                self.losses.watch(FailedFuture(waiter, error, is_followed), outputs)
             return
         result = self._call("a delivery callback", waiter, None, error) if callable(waiter) else _UNHEARD
         if result is _UNHEARD and not self._are_observed:
-            self.losses.add(error)
+            self.losses.add(error, outputs)
         elif isinstance(result, FailedFuture) and not is_reported:
-            self.losses.watch(result)
+            self.losses.watch(result, outputs)
 
     def _tell_success(self, batch: _Told, answer: pb.BatchAppended, *, append_time: bool) -> None:
         if not batch.has_waiters:

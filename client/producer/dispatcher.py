@@ -36,8 +36,9 @@ from penstock.client.producer.deliveries import NoLingerCallback
 from penstock.client.producer.delivery_clock import DeliveryClock
 from penstock.client.producer.first_burst import FirstBurst
 from penstock.client.producer.held_records import Held, HeldRecord, MetadataWaitQueue
-from penstock.client.producer.ledger import RecordLedger, SingleRecord
+from penstock.client.producer.ledger import RecordLedger, SingleRecord, begin_run
 from penstock.client.producer.options import ACKS, ProducerConfig
+from penstock.client.producer.outputs import Outputs
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.produce_stream import UNANSWERED_GRACE_MS, LeaderProduceStream, PartitionSendQueue
 from penstock.client.producer.send_window import SendWindow
@@ -239,7 +240,7 @@ class BatchDispatcher:
         has_leader = lane.stream is not None and lane.stream.trouble is None
         self._arm(self._clock.monotonic_ms() + EXPIRY_INTERVAL_MS if has_leader else self._next_expiry_ms)
 
-    def append(self, route: TopicPartitioner, record: Held) -> PartitionSendQueue:
+    def append(self, route: TopicPartitioner, record: Held, outputs: Outputs | None) -> PartitionSendQueue:
         """Add a record to its lane, and return the lane. Raises the errors of `lane_of` and `append_record`."""
         value, key, headers, timestamp_ms, partition, request_id, waiter = record
         if request_id is not None and key is None and partition is None:  # a repeat must reach the same partition
@@ -247,19 +248,24 @@ class BatchDispatcher:
         lane = route.lane_of(key, partition, value)
         if lane.open is None:
             self.check_loop()
-        if self._accumulator.append_record(lane, key, value, headers, timestamp_ms, waiter, request_id=request_id):
+        is_new = self._accumulator.append_record(lane, key, value, headers, timestamp_ms, waiter, request_id=request_id)
+        if outputs is not None:
+            begin_run(lane.open or lane.closed[-1], outputs)
+        if is_new:
             self.begun(lane)
         if request_id is not None:  # the log stores it as a batch of its own, so lingering would gain nothing
             self._flush_lanes([lane])
         return lane
 
-    def hold(self, topic: str, record: Held) -> None:
+    def hold(self, topic: str, record: Held, outputs: Outputs) -> None:
         """Keep a record, and those that follow it, until its topic is looked up.
 
         Raises as `check_loop` and `MetadataWaitQueue.hold` do.
         """
         self.check_loop()
-        self.ledger.enter(self.held.hold(topic, record))
+        held = self.held.hold(topic, record)
+        held.belongs_to(outputs)
+        self.ledger.enter(held)
         self.routes.pop(topic, None)
         if self.held.bytes_held > self.held.full_at_bytes:
             self.first_burst.begin()
@@ -296,12 +302,12 @@ class BatchDispatcher:
             self.wants_turn = True
             await self.take_turn()
             return
-        self._flush_open()
+        self.flush_open()
         await self._waits.room()
 
     async def wait_for_memory(self) -> None:
         """See MetadataWaitQueueOwner."""
-        self._flush_open()
+        self.flush_open()
         await self._waits_of_held.room()
 
     async def flush(self) -> None:
@@ -315,7 +321,7 @@ class BatchDispatcher:
 
     async def deliver(self) -> None:
         """Send the accepted records without lingering, and return when they have results."""
-        self._flush_open()
+        self.flush_open()
         await self.ledger.settled()
 
     async def take_turn(self) -> None:
@@ -334,7 +340,7 @@ class BatchDispatcher:
     def end_all_lingering(self) -> None:
         """Begin to send all records that are in batches, or that wait for the send window."""
         self.waiting_sends.take_all()
-        self._flush_open()
+        self.flush_open()
 
     def give_up(self, error: PenstockError) -> None:
         """Drop all records accepted so far, because the transaction is aborted. Those without a result fail."""
@@ -367,15 +373,12 @@ class BatchDispatcher:
         if self._timer is not None:
             self._timer.cancel()
 
-    def raise_unobserved(self) -> None:
-        """Raise the first failure since the last call that the program has no other way to see."""
-        error = self.ledger.deliveries.losses.take()
-        if error is not None:
-            raise error
-
-    def refuse(self, waiter: Waiter, error: PenstockError) -> None:
+    def refuse(self, waiter: Waiter, error: PenstockError, outputs: Outputs | None = None) -> None:
         """Report the failure of a record that has no entry in the ledger."""
-        self.ledger.settle(SingleRecord(waiter), None, error)
+        record = SingleRecord(waiter)
+        if outputs is not None:
+            record.belongs_to(outputs)
+        self.ledger.settle(record, None, error)
 
     async def end(self, error: PenstockError) -> None:
         """End all tasks. Records without a result fail with `error`, or as unknown if they may have been appended."""
@@ -460,7 +463,7 @@ class BatchDispatcher:
 
     def put(self, route: TopicPartitioner, record: HeldRecord) -> None:
         """See MetadataWaitQueueOwner."""
-        lane = self.append(route, record.fields)
+        lane = self.append(route, record.fields, record.outputs)
         batch = lane.open or lane.closed[-1]
         batch.deadline_ms = min(batch.deadline_ms, record.deadline_ms)
         if self.ledger.move(record, batch) and not batch.due:
@@ -661,7 +664,8 @@ class BatchDispatcher:
         if lane.stream is not None:
             lane.stream.mark(lane)
 
-    def _flush_open(self) -> None:
+    def flush_open(self) -> None:
+        """Send the batches that linger."""
         self._flush_lanes([batch.lane for batch in self._accumulator.live])
 
     def _flush_lanes(self, lanes: Sequence[PartitionBatchQueue]) -> None:

@@ -49,7 +49,7 @@ class HeldRecord(SingleRecord):
     __slots__ = ("deadline_ms", "fields")
 
     def __init__(self, fields: Held, deadline_ms: int) -> None:
-        self.fields, self.waiter, self.deadline_ms = fields, fields[-1], deadline_ms
+        self.fields, self.waiter, self.deadline_ms, self.outputs = fields, fields[-1], deadline_ms, None
 
     @property
     def has_request_id(self) -> bool:

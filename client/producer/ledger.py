@@ -3,6 +3,7 @@
 An "entry" is a batch, or a single record that is in none. It is open from when the producer accepts it until `settle`,
 or until `move` passes its record on to a batch. Entries are numbered by the flushes before them, so a record that joins
 a batch costs nothing here. A flush waits until no entry with its number or a lower one is open, wherever that waits.
+An open entry is also pending in the `Outputs` of its records, for which the commits of their inputs wait.
 
 Invariants: each entry is settled once. A batch's number is not above that of any of its records. Used from one event
 loop, except for `unsettled_records`. The ledger never sends anything.
@@ -15,6 +16,7 @@ from typing import Protocol, TypeAlias
 from penstock.client.producer.accumulator import PendingBatch, Waiter
 from penstock.client.producer.deliveries import DeliveryReporter
 from penstock.client.producer.options import ProducerConfig
+from penstock.client.producer.outputs import Outputs, numbers, settle_all
 from penstock.client.producer.transaction_manager import OngoingTransaction
 from penstock.client.producer.transaction_outcomes import callback_failure
 from penstock.protocol.errors import PenstockError
@@ -24,11 +26,31 @@ from penstock.v1 import producer_service_pb2 as pb
 class SingleRecord:
     """The entry of a record that is in no batch."""
 
-    __slots__ = ("waiter",)
+    __slots__ = ("outputs", "waiter")
     record_count = 1
 
     def __init__(self, waiter: Waiter) -> None:
         self.waiter = waiter
+        self.outputs: Outputs | None = None
+
+    def belongs_to(self, outputs: Outputs) -> None:
+        """Make the record pending in these outputs."""
+        outputs.pending += 1
+        self.outputs = outputs
+        if outputs.pending == 1 and outputs.number <= numbers.sealed:
+            outputs.enlist()
+
+
+def begin_run(batch: PendingBatch, outputs: Outputs) -> None:
+    """Make the batch pending in these outputs, to which its records belong from the last one on."""
+    if batch.outputs is outputs:
+        return
+    run = len(batch.waiters) - 1, outputs
+    outputs.pending += 1
+    batch.outputs = outputs
+    batch.output_runs.append(run)
+    if outputs.readers and outputs.pending == 1 and outputs.number <= numbers.sealed:
+        outputs.enlist()
 
 
 Entry: TypeAlias = PendingBatch | SingleRecord
@@ -77,6 +99,7 @@ class RecordLedger:
         if number < own:  # the two exchange their numbers, so the counts stay right
             self._open[batch], self._open[record] = number, own
         self._close(record)  # this ends no flush, since the batch is open
+        _settle_outputs(record)
         return bool(self._flushes) and number <= next(reversed(self._flushes))
 
     def settle(
@@ -97,8 +120,9 @@ class RecordLedger:
             if not isinstance(entry, SingleRecord):
                 self.deliveries.tell(entry, answer, error, append_time=append_time)
             elif error is not None:
-                self.deliveries.refuse(entry.waiter, error)
+                self.deliveries.refuse(entry.waiter, error, entry.outputs)
         finally:
+            _settle_outputs(entry)
             self._end_flushes()  # last, so that a flush goes on after all who wait for these results
 
     def queued_records(self) -> int:
@@ -143,3 +167,12 @@ class RecordLedger:
         """Fail the open transaction, if any: the callback that raised may have left a record unsent."""
         if self.transaction is not None:
             self.transaction.fail(callback_failure(error))
+
+
+def _settle_outputs(entry: Entry) -> None:
+    if isinstance(entry, PendingBatch):
+        runs, entry.output_runs = entry.output_runs, []
+        settle_all(runs)
+    elif (outputs := entry.outputs) is not None:
+        entry.outputs = None
+        outputs.settle()

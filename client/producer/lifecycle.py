@@ -32,13 +32,13 @@ from penstock.client import exits, uwsgi
 from penstock.client.errors import ClientClosedError
 from penstock.client.network import forks
 from penstock.client.network.session import ClientSession, other_loop
-from penstock.client.producer.deliveries import CLOSED
 from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.losses import CLOSED
+from penstock.client.producer.outputs import ProducerHandle
 from penstock.client.producer.transaction import warn_of_abort
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.schemas.serdes import RecordSerializer
 from penstock.client.tasks import LoopShutdownTask, spawn
-from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 ABORT_AT_CLOSE_S = 3.0
@@ -121,7 +121,7 @@ class ProducerLifecycle:
     _ended: "asyncio.Future[None]"
     """Done when the closing task has finished."""
 
-    def __init__(self, refuse: Callable[[ClientClosedError], None]) -> None:
+    def __init__(self, refuse: Callable[[ClientClosedError], None], handle: ProducerHandle) -> None:
         """`refuse` makes the producer refuse further records with that error."""
         self.state = State.NEW
         self.transactions: TransactionManager | None = None
@@ -130,6 +130,7 @@ class ProducerLifecycle:
         self.exit_hooks: exits.ProducerExitHooks | None = None
         """They stay registered until the producer has closed and warned of its losses."""
         self._refuse = refuse
+        self._handle = handle
         self._occasion = ""
         self._deadline: asyncio.TimerHandle | None = None
         self._silence: asyncio.TimerHandle | None = None
@@ -143,6 +144,8 @@ class ProducerLifecycle:
     def start(self, session: ClientSession, dispatcher: BatchDispatcher) -> None:
         """Open the producer with these parts, which the close will end."""
         self._session, self._dispatcher, self._ended = session, dispatcher, session.loop.create_future()
+        self._handle.loop, self._handle.hindrance = session.loop, dispatcher.hindrance
+        self._handle.end_linger = dispatcher.flush_open
         self._on(Event.START)
 
     @property
@@ -232,12 +235,10 @@ class ProducerLifecycle:
             self.interrupt(self._occasion)
 
     def _raise_unobserved(self) -> None:
-        try:
-            self._dispatcher.raise_unobserved()
-        except PenstockError as error:
+        if (error := self._dispatcher.ledger.deliveries.losses.take(None, self._handle)) is not None:
             if error.message.endswith(CLOSED):  # that alone does not say why the record was not delivered before
                 error.add_note(self._occasion)
-            raise
+            raise error
 
     def _await_answer(self, steps: int, since_ms: float = math.inf) -> None:
         if self.state is not State.DRAINING:
@@ -267,8 +268,6 @@ class ProducerLifecycle:
 
     def _stop_draining(self, remark: str) -> None:
         if self._on(Event.DEADLINE) and self._closer is not None:
-            if remark and self.transactions is None and self._dispatcher.unsettled_records():  # not by `abandon`
-                exits.note_given_up()
             self._occasion += remark
             self._closer.cancel()
 
@@ -357,6 +356,7 @@ class ProducerLifecycle:
         self._release_exit()
 
     def _release_exit(self) -> None:
+        self._handle.close()
         if self.exit_hooks is not None:
             exits.closed(self.exit_hooks)
 
@@ -376,7 +376,6 @@ class ProducerLifecycle:
                 self._is_busy,
                 self.give_up,
                 self.disown,
-                self.deliver,
             )
         )
         uwsgi.watch()
@@ -409,12 +408,6 @@ class ProducerLifecycle:
         has_transaction = self.transactions is not None and self.transactions.open is not None
         return has_transaction or self._dispatcher.unsettled_records() > 0
 
-    async def deliver(self) -> None:
-        """Wait for the results of the records so far. Those of a transaction do not count."""
-        if self.transactions is None and (self.state is State.OPEN or self.is_closing):
-            await self._dispatcher.ledger.entered()
-            await self._dispatcher.deliver()
-
     async def flush_at_exit(self) -> None:
         """Wait for the results of the records so far, and warn of the failures that nobody has seen."""
         if self.state is State.OPEN and self.transactions is None:
@@ -445,6 +438,7 @@ class ProducerLifecycle:
 
     def _stop_without_loop(self, refusal: ClientClosedError) -> None:
         was_started = self.state is not State.NEW
+        self._handle.close()
         if self._on(Event.LOOP_GONE) and was_started:
             self._refuse(refusal)
             self._dispatcher.disown()

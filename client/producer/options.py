@@ -53,6 +53,7 @@ class ProducerOptions(TypedDict, total=False):
     transaction_timeout_ms: int
     client_id: str | None
     tracing: bool
+    holds_commits: bool
     value_schema: Any
     key_schema: Any
 
@@ -77,6 +78,7 @@ class ProducerConfig:
     transaction_timeout_ms: int = DEFAULT_TRANSACTION_TIMEOUT_MS
     client_id: str | None = None
     tracing: bool = False
+    holds_commits: bool = True
 
     def __post_init__(self) -> None:
         """Raise InvalidRequestError for invalid settings."""

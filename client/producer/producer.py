@@ -5,9 +5,9 @@ task per record: one for each stream, two for the metadata, one for the producer
 topic. ProducerLifecycle ends all of them. One timer serves linger, retries and timeouts. With a transactional id,
 records are sent only within transactions.
 
-Each record gets exactly one result, from the RecordLedger. Its future, its callback or the batch callback gets it. The
-next `flush` or `close` raises the first failure that none of them got, or only a future that the program has dropped.
-Failures that are never reported are counted in a log line (see UnreportedFailures).
+Each record gets exactly one result, from the RecordLedger. Its future, its callback or the batch callback gets it. A
+failure that none of them got, or only a future that the program has dropped, goes to the record's sender: see `outputs`
+and `losses`.
 """
 
 import asyncio
@@ -28,6 +28,7 @@ from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumu
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import DELIVERY_TIMEOUT_MS, Acks, CompressionName, OnBatch, ProducerConfig
+from penstock.client.producer.outputs import ProducerHandle, sender_here
 from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.record_types import add_records, check_record, check_request_id
 from penstock.client.producer.transaction import ProducerTransactionDependencies, Transaction
@@ -83,6 +84,8 @@ class Producer(RecordSender[V, K]):
       `transaction_max_timeout_ms`, by default 900,000.
     - `client_id`: the program's name. Limits can be set for this name (docs/security.md).
     - `tracing`: make a span of OpenTelemetry for each record (docs/tracing.md).
+    - `holds_commits`: a consumer of this process commits a record, or settles a job, only when what was sent for it is
+      stored. Set False for records that are nobody's output, such as metrics. Those of log handlers never hold any.
     - `value_schema`, `key_schema`: what values and keys are, instead of bytes: a dataclass, a pydantic model, a
       generated protobuf class, or a `Schema`. It is registered with the first record of a topic. A dictionary gives
       each topic its own, as in `{"invoices": Invoice, "totals": Total}`, and other topics then have bytes.
@@ -108,6 +111,7 @@ class Producer(RecordSender[V, K]):
         transaction_timeout_ms: int = DEFAULT_TRANSACTION_TIMEOUT_MS,
         client_id: str | None = None,
         tracing: bool = False,
+        holds_commits: bool = True,
         value_schema: SchemaArgument[V] = None,
         key_schema: SchemaArgument[K] = None,
     ) -> None:
@@ -128,6 +132,7 @@ class Producer(RecordSender[V, K]):
             transaction_timeout_ms=transaction_timeout_ms,
             client_id=client_id,
             tracing=tracing,
+            holds_commits=holds_commits,
         )
         self._writing = serializer_of(key_schema, value_schema)  # None without schemas
         self._waits_for_start = delivery_timeout_ms is not None
@@ -136,7 +141,7 @@ class Producer(RecordSender[V, K]):
         self._wall_ms = self._dependencies.clock.wall_ms
         self._refusal = not_open("Producer", is_async=True)  # what `send` raises; None while it takes records
         self._routes = {}
-        self._lifecycle = ProducerLifecycle(self._refuse_more)
+        self._lifecycle = ProducerLifecycle(self._refuse_more, ProducerHandle())
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -165,12 +170,20 @@ class Producer(RecordSender[V, K]):
             self._dispatcher.check_loop()
             await self._lifecycle.wait()
         if self._lifecycle.state is not State.OPEN:
-            self._lifecycle = ProducerLifecycle(self._refuse_more)
+            self._renew()
             self._start()
             if self._dependencies.watches_exit:
                 self._lifecycle.watch_exit()
             if self.config.is_transactional:
                 await self._take_over()
+
+    def _renew(self) -> None:
+        """Begin a new life, which the caller opens. Any thread may call it."""
+        holds_commits = self.config.holds_commits and not self.config.is_transactional
+        is_alone = not self._dependencies.watches_exit
+        self._handle = ProducerHandle(self._bootstrap, holds_commits=holds_commits, is_alone=is_alone)
+        self._handle.opener = sender_here().identity
+        self._lifecycle = ProducerLifecycle(self._refuse_more, self._handle)
 
     def _start(self) -> None:
         config = self.config
@@ -289,8 +302,9 @@ class Producer(RecordSender[V, K]):
         await self._close(Closing(timeout, CLOSED_BY_PROGRAM, raises=True))
 
     def raise_unobserved(self) -> None:
-        """Raise the first failure since the last flush that the program has no other way to see."""
-        self._dispatcher.raise_unobserved()
+        """Raise what a flush would, without waiting for any record."""
+        if (error := self._dispatcher.ledger.deliveries.losses.take(sender_here(), self._handle)) is not None:
+            raise error
 
     async def abandon(self) -> None:
         """Close without waiting for deliveries. Records without a result fail as in `close`, and are logged."""

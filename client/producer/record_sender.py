@@ -22,7 +22,18 @@ from penstock.client.producer.accumulator import RecordAccumulator, Waiter
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.futures import ClientCallback
 from penstock.client.producer.held_records import Held
+from penstock.client.producer.ledger import begin_run
 from penstock.client.producer.options import OnDelivery
+from penstock.client.producer.outputs import (
+    Outputs,
+    ProducerHandle,
+    Sender,
+    current,
+    numbers,
+    outputs_here,
+    seal,
+    sender_here,
+)
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import (
     DEFERRING,
@@ -58,6 +69,9 @@ class RecordSender(Generic[V, K]):
     """The serializer for keys and values with schemas. If it is set, `_routes` stays empty, so that the fast path of
     producers without schemas needs no check for it."""
     _tracing: RecordTracer | None = None
+    _handle = ProducerHandle()
+    _handed_over: Outputs | None = None
+    """While a blocking producer passes on a record: the outputs to which it belongs."""
 
     def trace_with(self, tracing: RecordTracer | None) -> None:
         """Make a span for each record. It wraps `send_nowait`, so that producers without tracing pay nothing."""
@@ -78,7 +92,7 @@ class RecordSender(Generic[V, K]):
     ) -> "asyncio.Future[Delivery]":
         """Send a record. The future returns the delivery, or raises PenstockError.
 
-        If you drop the future, the next `flush` or `close` raises the record's failure.
+        If you drop the future, your next `flush` or commit raises the record's failure, or else `close`.
 
         Waits while the buffer is full, or the producer must slow down (`must_wait`). If the caller has kept the event
         loop from running, it lets the producer deliver first. Fields of the wrong type raise TypeError here. Other
@@ -94,6 +108,7 @@ class RecordSender(Generic[V, K]):
                 # If earlier sends wait for the window, this one queues behind them, to keep the order.
                 if dispatcher.waiting_sends or dispatcher.is_window_full():
                     headers, timestamp_ms, partition = _fixed_for_wait(topic, headers, timestamp_ms, partition)
+                    sender_here()  # the record is taken in a copy of this context
                     take = partial(self.send_nowait, topic, value, key=key, headers=headers, timestamp_ms=timestamp_ms)
                     with dispatcher.first_burst:
                         await dispatcher.wait_for_window(
@@ -149,7 +164,7 @@ class RecordSender(Generic[V, K]):
             self.end_linger(topic, key, partition)  # type: ignore[arg-type]  # the key is bytes now
         return await future
 
-    def send_nowait(  # noqa: PLR0913 - the fields of a record, by keyword
+    def send_nowait(  # noqa: PLR0913, C901 - the fields of a record, by keyword; it runs for each record
         self,
         topic: str,
         value: V | None,
@@ -186,16 +201,32 @@ class RecordSender(Generic[V, K]):
                 route = self._dispatcher.routes.get(topic)
             if route is None:
                 check_record(topic, value, key, headers, partition)
-                self._dispatcher.hold(topic, (value, key, headers, timestamp_ms, partition, request_id, on_delivery))  # type: ignore[arg-type]  # they are bytes now
+                record = value, key, headers, timestamp_ms, partition, request_id, on_delivery
+                self._dispatcher.hold(topic, record, self._outputs(topic))  # type: ignore[arg-type]  # they are bytes now
                 return
         try:  # key and value are bytes now, or of a wrong type
             # The fast path is `batch.add`. Otherwise `append` makes all checks, and begins a batch if need be.
             lane = route.sticky if key is None and partition is None else route.lane_of(key, partition, value)  # type: ignore[arg-type]  # bytes
             batch = lane.open
             if batch is None or request_id or not batch.add(key, value, headers, timestamp_ms, on_delivery):  # type: ignore[arg-type]  # bytes
-                self._dispatcher.append(route, (value, key, headers, timestamp_ms, partition, request_id, on_delivery))  # type: ignore[arg-type]  # bytes
+                record = value, key, headers, timestamp_ms, partition, request_id, on_delivery
+                self._dispatcher.append(route, record, self._outputs(topic))  # type: ignore[arg-type]  # bytes
+            elif (outputs := self._handed_over) is not None:
+                if outputs is not batch.outputs:
+                    begin_run(batch, outputs)
+            elif not (  # the usual record belongs to the same outputs as the last, which is seen without a call
+                (last := batch.outputs) is not None
+                and last.number > numbers.sealed
+                and current.get() is last.sender
+                and last.sender.task() is asyncio.current_task(self._loop)  # type: ignore[union-attr]  # it has one
+            ):
+                begin_run(batch, outputs_here(self._handle, topic))
         except (TypeError, ValueError, RecordTooLargeError, UnknownPartitionError) as error:
-            self._hold_or_raise(topic, (value, key, headers, timestamp_ms, partition, request_id, on_delivery), error)  # type: ignore[arg-type]  # bytes
+            record = value, key, headers, timestamp_ms, partition, request_id, on_delivery
+            self._hold_or_raise(topic, record, error)  # type: ignore[arg-type]  # bytes
+
+    def _outputs(self, topic: str) -> Outputs:
+        return self._handed_over or outputs_here(self._handle, topic)
 
     def _hold_or_raise(self, topic: str, record: Held, error: Exception) -> None:
         """Raise the error of a record that its route has refused. In the first burst, its waiter gets that later."""
@@ -205,7 +236,7 @@ class RecordSender(Generic[V, K]):
         # A held record with a request id would let those behind it fail too.
         if request_id is not None or not self._dispatcher.first_burst.goes_on(self._accumulator.live):
             raise error
-        self._dispatcher.hold(topic, record)
+        self._dispatcher.hold(topic, record, self._outputs(topic))
 
     def send_many_nowait(self, topic: str, values: Sequence[V], *, partition: int | None = None) -> int:
         """Send many records without keys, in order. Return how many were taken: fewer if the memory is full.
@@ -251,17 +282,23 @@ class RecordSender(Generic[V, K]):
         """Wait until all records that were sent before have a result. They do not linger.
 
         Raises RequestTimeoutError after `timeout` seconds; the producer goes on sending. Raises the first failure of a
-        record that has no callback, and no future that the program has kept.
+        record that has no callback, and no future that the program has kept, if this task or one that it has started
+        has sent it. A task that has opened the producer, or has sent nothing, also gets the failures of others.
         """
+        await self._flush_for(sender_here(), timeout)
+
+    async def _flush_for(self, sender: Sender, timeout: float | None) -> None:  # noqa: ASYNC109 - as in `flush`
         self._open_loop()
-        dispatcher = self._dispatcher  # the producer may be closed and opened again meanwhile
+        dispatcher, handle = self._dispatcher, self._handle  # the producer may be closed and opened again meanwhile
+        seal()  # a failure of later records then stops no commit of the inputs so far
         try:
             async with asyncio.timeout(timeout):
                 await dispatcher.flush()
         except TimeoutError:
             message = f"{dispatcher.unsettled_records()} records are not acknowledged after {timeout} s"
             raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message) from None
-        dispatcher.raise_unobserved()
+        if (error := dispatcher.ledger.deliveries.losses.take(sender, handle)) is not None:
+            raise error
 
     def _check_request_id(self, request_id: str) -> None:
         """Raise TypeError or InvalidRequestError unless a record can be sent with this id. Any thread may call it."""
@@ -270,7 +307,7 @@ class RecordSender(Generic[V, K]):
 
     def refuse(self, waiter: Waiter, error: PenstockError) -> None:
         """Report the failure of a record to its future or callback, or else by the next flush."""
-        self._dispatcher.refuse(waiter, error)
+        self._dispatcher.refuse(waiter, error, self._handed_over)
 
     def end_linger(self, topic: str, key: bytes | None, partition: int | None) -> None:
         """Send the batch with the latest record of this topic, key and partition without further linger."""

@@ -13,8 +13,9 @@ from typing import NamedTuple, Self
 from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError, TransactionAbortedError
 from penstock.client.producer.accumulator import RecordAccumulator
-from penstock.client.producer.deliveries import warn
 from penstock.client.producer.dispatcher import BatchDispatcher
+from penstock.client.producer.losses import warn
+from penstock.client.producer.outputs import Sender
 from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.transaction_manager import OngoingTransaction, TransactionManager
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer, TransactionOffsets
@@ -113,6 +114,9 @@ class Transaction(RecordSender[V, K]):
         Raises RequestTimeoutError after `timeout` seconds, and the errors of the end of the block if one has failed.
         """
         await super().flush(timeout)
+
+    async def _flush_for(self, sender: Sender, timeout: float | None) -> None:  # noqa: ASYNC109 - as in RecordSender
+        await super()._flush_for(sender, timeout)
         if self._scope is not None and self._scope.failure is not None:
             raise after_failure(self._scope.failure)
 

@@ -180,13 +180,13 @@ class _ScanConsumer(Consumer):
         while (records := self._run(take())) is not None:
             yield records
 
-    async def _close(self, *, leave: bool, told: bool) -> None:
+    async def _close(self, *, leave: bool, told: bool, is_orderly: bool) -> None:
         try:
             if self._tail_batches is not None:
                 with suppress(RuntimeError):  # it still runs if an interrupt has cancelled it, and then ends itself
                     await self._tail_batches.aclose()
         finally:
-            await super()._close(leave=leave, told=told)
+            await super()._close(leave=leave, told=told, is_orderly=is_orderly)
 
     def schema(self, schema_id: int) -> SchemaText:
         return self._run(SchemaRegistryClient(self._runtime.session, self.config.request_timeout_ms).schema(schema_id))

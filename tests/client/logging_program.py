@@ -17,7 +17,7 @@ from typing import Any
 
 from penstock.client import exits, log_relay
 from penstock.client.blocking import Admin, Producer, record_sender
-from penstock.client.producer import deliveries
+from penstock.client.producer import losses
 
 BOOTSTRAP = os.environ["PENSTOCK_BOOTSTRAP"] = sys.argv[1]
 ROOT, LOG = logging.getLogger(), logging.getLogger("program")
@@ -93,7 +93,7 @@ def lost_at_a_new_configuration() -> None:
 
 def lost_while_it_runs() -> None:
     """The warning is published, and lost too. That would be the reason for the next one."""
-    deliveries.WARN_AFTER_S = 0
+    losses.WARN_AFTER_S = 0
     failed = threading.Event()
     write = log_relay._stderr.emit
     log_relay._stderr.emit = lambda line: (write(line), failed.set())  # type: ignore[method-assign,assignment]
@@ -105,7 +105,7 @@ def lost_while_it_runs() -> None:
 
 def full_buffer() -> None:
     """The cluster does not answer. The client warns while the program waits for room inside the handler."""
-    deliveries.WARN_AFTER_S, record_sender.HANDOVER_RECORDS = 0, 2
+    losses.WARN_AFTER_S, record_sender.HANDOVER_RECORDS = 0, 2
     use(buffer_bytes=4096, batch_bytes=1024, delivery_timeout_ms=200, request_timeout_ms=100)
     for _ in range(30):
         LOG.info("x" * 500)

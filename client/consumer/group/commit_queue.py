@@ -1,11 +1,14 @@
 """The queue of a group member's offset commits. Decides which offsets go into the next request. Pure.
 
-One request is sent at a time. Commits that are added meanwhile are merged into the next request. Invariants: if several
-commits name a partition, the one that was added last counts. Each commit is settled (its callback gets the result)
-exactly once, in the order in which they were added. Sequence numbers rise. A request has only offsets of one
-transaction, or only plain ones.
+A commit is *held* until the outputs of its records are stored. One request is sent at a time, and the commits that are
+released meanwhile are merged into the next.
+
+Invariants: if several commits name a partition, the one that was added last counts. Each commit is settled (its
+callback gets the result) exactly once, in the order in which they were added. Only first positions pass the commits
+that are held. Sequence numbers rise. A request has only offsets of one transaction, or only plain ones.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import takewhile
@@ -50,12 +53,14 @@ class OffsetCommitQueue:
 
     def __init__(self) -> None:
         self._sequence = 0
+        self._held: deque[tuple[int, _QueuedCommit]] = deque()
+        """With the number of the last outputs for which each waits."""
         self._waiting: list[_QueuedCommit] = []
         self._batch: OffsetCommitBatch | None = None
 
     def __bool__(self) -> bool:
         """Whether some commits are not settled yet."""
-        return bool(self._waiting) or self._batch is not None
+        return bool(self._held or self._waiting) or self._batch is not None
 
     def add_commit(
         self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
@@ -63,9 +68,27 @@ class OffsetCommitQueue:
         """Add a commit. Call `check_room` before if the caller does not wait for the result."""
         self._waiting.append(_QueuedCommit(dict(offsets), on_settled, transaction))
 
+    def hold(
+        self, number: int, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None
+    ) -> None:
+        """Add a commit that waits for `release`, and so for the outputs up to this number."""
+        self._held.append((number, _QueuedCommit(dict(offsets), on_settled, transaction)))
+
+    @property
+    def first_held(self) -> int | None:
+        """The number of the first commit that is held, if there is one."""
+        return self._held[0][0] if self._held else None
+
+    def release(self, error: PenstockError | None = None) -> None:
+        """Let the first commit that is held be sent, or fail with this error."""
+        _, entry = self._held.popleft()
+        if error is not None:
+            entry.errors.update(dict.fromkeys(entry.offsets, error) | entry.errors)
+        self._waiting.append(entry)
+
     def check_room(self) -> None:
         """Raise BufferFullError if too many commits wait already."""
-        if len(self._waiting) >= MAX_WAITING:
+        if len(self._held) + len(self._waiting) >= MAX_WAITING:
             raise BufferFullError(Reason.OVERLOADED, f"{MAX_WAITING} commits wait already")
 
     def take(self) -> OffsetCommitBatch | None:
@@ -98,7 +121,8 @@ class OffsetCommitQueue:
     def fail_all(self, error: PenstockError) -> None:
         """Fail all commits. Nothing is sent any more."""
         waiting = [*(self._batch.entries if self._batch is not None else ()), *self._waiting]
-        self._batch, self._waiting = None, []
+        waiting += [entry for _, entry in self._held]
+        self._batch, self._waiting, self._held = None, [], deque()
         for entry in waiting:
             entry.on_settled(dict.fromkeys(entry.offsets, error) | entry.errors)
 
@@ -107,6 +131,7 @@ class OffsetCommitQueue:
         lost_partitions = list(partitions)
         for partition in lost_partitions:
             _fail(self._waiting, partition, why)
+            _fail((entry for _, entry in self._held), partition, why)
         self.settle(dict.fromkeys(lost_partitions, why))
 
 

@@ -1,4 +1,4 @@
-"""Commits offsets at the group's coordinator.
+"""Commits offsets at the group's coordinator, once the outputs of their records are stored.
 
 This module does the IO for OffsetCommitQueue. It sends one request at a time, and repeats it with the same sequence
 number until the result is known. Partitions that the member has lost meanwhile are left out when it is repeated. Owns
@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 from penstock.client.consumer.group.commit_queue import OffsetCommitBatch, OffsetCommitQueue, Offsets, OnSettled
 from penstock.client.consumer.group.coordinator import CoordinatorFinder
 from penstock.client.consumer.group.member import Key
+from penstock.client.consumer.group.outputs import GroupOutputs
 from penstock.client.errors import (
     CommitFailedError,
     OutcomeUnknownError,
@@ -24,6 +25,8 @@ from penstock.client.errors import (
 )
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.session import ClientSession
+from penstock.client.producer.output_watcher import LAST_WAIT_MS, OutputWatcher, hindrance_of, output_failed
+from penstock.client.producer.outputs import seal
 from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import TopicPartition
 from penstock.protocol.backoff import Backoff
@@ -64,6 +67,13 @@ class OffsetCommitterOwner(Protocol):
     def committed(self, offsets: Offsets) -> None:
         """Note that these offsets are durable."""
 
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether the member gives up partitions, or its program is ending, so that commits must not wait for long."""
+
+    def changed(self) -> None:
+        """Note that `stopped_by` is set."""
+
 
 class OffsetCommitter:
     """The sender of a member's offset commits to its coordinator. Used from one event loop."""
@@ -86,22 +96,82 @@ class OffsetCommitter:
         self._sending: OffsetCommitBatch | None = None
         self._closed: PenstockError | None = None
         self._has_work = asyncio.Event()
-        self.added = 0
-        """How many commits were added so far."""
+        self.outputs = GroupOutputs()
+        self.stopped_by: PenstockError | None = None
+        """A failure of an output that the program has no other way to see. Nothing is committed until `start_over`."""
+        what_waits = f"a commit of group {dependencies.committer().group!r} waits"
+        self._watcher = OutputWatcher[None](what_waits, lambda _: self._release(), session.clock.monotonic_ms)
+        self._deadline: asyncio.TimerHandle | None = None
+
+    def add_first_positions(self, offsets: Offsets, on_settled: OnSettled) -> None:
+        """Commit where the member begins to read. Nothing was sent for that, so it waits for no outputs."""
+        self._queue.add_commit(offsets, on_settled)
+        self._has_work.set()
 
     def add_commit(
-        self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
+        self,
+        offsets: Offsets,
+        on_settled: OnSettled,
+        transaction: ProducerIdAndEpoch | None = None,
+        *,
+        is_automatic: bool = False,
     ) -> None:
         """Commit these offsets after all commits that were added before. `on_settled` is called with the result.
 
-        With a `transaction`, only make them a part of it.
+        It waits for all outputs so far. If it `is_automatic`, the program has not asked for it, and it leaves out the
+        records that the program still has. With a `transaction`, only make the offsets a part of it.
         """
         if self._closed is not None:
             on_settled(dict.fromkeys(offsets, self._closed))
             return
-        self.added += 1
-        self._queue.add_commit(offsets, on_settled, transaction)
+        if self.outputs.failed:
+            self.outputs.forgive(self.outputs.asked if is_automatic else 0)
+        self._queue.hold(seal() if offsets else 0, offsets, on_settled, transaction)
+        if not self._watcher:
+            self._release()
+        if self._watcher and self._deadline is None and self._dependencies.is_handing_over:
+            self._deadline = self._session.loop.call_later(LAST_WAIT_MS / 1000, self._on_deadline)
+
+    def _release(self) -> None:
+        """Release the commits whose outputs have their results, and wait for the outputs of the next."""
+        while (number := self._queue.first_held) is not None:
+            if self.stopped_by is None and (awaited := self.outputs.first_awaited(number)) is not None:
+                self._watcher.watch(awaited, None)
+                self._watcher.end_linger()
+                return
+            self._queue.release(self.stopped_by or self._failure(number))
+            self._has_work.set()
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+
+    def _failure(self, number: int) -> PenstockError | None:
+        if not self.outputs.failed or (failure := self.outputs.failure(number)) is None:
+            return None
+        error = output_failed(failure, "so the records since the last commit come again")
+        if not failure.is_kept:
+            self.stopped_by = error
+            self._session.loop.call_soon(self._dependencies.changed)
+        return error
+
+    def _on_deadline(self) -> None:
+        self._watcher.take_all()
+        while (number := self._queue.first_held) is not None:
+            if (awaited := self.outputs.first_awaited(number)) is None:
+                self._queue.release(self.stopped_by or self._failure(number))
+            else:
+                text = f"nothing was committed, because {hindrance_of(awaited)}. The last records come again"
+                self._queue.release(RequestTimeoutError(Reason.NOT_SERVING, text))
+        self._deadline = None
         self._has_work.set()
+
+    def start_over(self, error: PenstockError) -> None:
+        """Fail the commits that are held, and forget all outputs, because the member reads their inputs again."""
+        self.stopped_by = error
+        self._watcher.take_all()
+        self._release()
+        self.stopped_by = None
+        self.outputs.discard()
 
     @property
     def is_busy(self) -> bool:
@@ -113,7 +183,7 @@ class OffsetCommitter:
         self._queue.check_room()
 
     async def commit(
-        self, offsets: Offsets, transaction: ProducerIdAndEpoch | None = None
+        self, offsets: Offsets, transaction: ProducerIdAndEpoch | None = None, *, is_automatic: bool = False
     ) -> dict[TopicPartition, PenstockError]:
         """Commit these offsets, or add them to the transaction. Return the partitions that failed, and their errors.
 
@@ -125,7 +195,7 @@ class OffsetCommitter:
             if not done.done():
                 done.set_result(errors)
 
-        self.add_commit(offsets, settled, transaction)
+        self.add_commit(offsets, settled, transaction, is_automatic=is_automatic)
         self._session.restarts.resume()
         self.waiting += 1
         try:
@@ -141,7 +211,9 @@ class OffsetCommitter:
     def close(self, error: PenstockError) -> None:
         """Fail what is not committed yet, and all later commits. `run` has ended."""
         self._closed = error
+        self._watcher.take_all()
         self._queue.fail_all(error)
+        self._release()
 
     async def run(self) -> None:
         """Serve until cancelled. The next call goes on with the same commit."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from penstock.client import contexts, exits
+from penstock.client import contexts
 from penstock.client.checks import commit_point, invalid
 from penstock.client.consumer import seen_notes
 from penstock.client.consumer.callables import NeverRunError, check_has_run, check_runs
@@ -45,16 +45,14 @@ from penstock.client.errors import ClientClosedError, InvalidRequestError
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.heartbeat_thread import HeartbeatSnapshot, HeartbeatThread
 from penstock.client.network.session import ClientSession
+from penstock.client.producer import outputs
+from penstock.client.producer.output_watcher import is_output_failure
 from penstock.client.records import CommitPoint, CommittedOffset, TopicPartition
 from penstock.client.tasks import end_tasks, spawn
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 
-OUTPUTS_S = 150.0
-"""How long a regular commit waits for the producers of the process. By default their records have timed out by then."""
-LAST_OUTPUTS_S = 5.0
-"""The same for the commit of a close or a rebalance."""
 CLOSE_TIMEOUT_S = 10.0
 """How long closing waits for the listener and the last commit."""
 LEAVE_TIMEOUT_S = 3.0
@@ -102,6 +100,7 @@ class ConsumerGroupReader:
         self._coordinator = CoordinatorFinder(session, group.group)
         self._stream = GroupJoinStream(self._core, self._coordinator, session, self)
         self._commits = OffsetCommitter(self._coordinator, session, self, client.request_timeout_ms)
+        self.outputs = self._commits.outputs
         self._start_positions = StartPositionResolver(group, client, session)
         shared = RebalanceHandlerDependencies(self._core, fetcher, self._commits, self._start_positions)
         self.positions = shared.positions
@@ -123,11 +122,12 @@ class ConsumerGroupReader:
         """The thread that sends heartbeats while the application blocks the event loop."""
         if dependencies.watchdog is not None:
             self._watchdog = dependencies.watchdog(session.clock, session.connections.dial_blocking)
-        self._times_given_up = exits.times_given_up()
-        """Its value at the last regular commit."""
+        self.is_closing = False
         self._has_last_commit = False
         """Whether closing has made its commit. A regular one behind it would race with leaving."""
         session.connections.cluster.on_gone.append(self._start_afresh)
+        if dependencies.watches_exit:  # else the process is not the program's alone
+            outputs.opened(self.outputs)
 
     def start(self) -> None:
         """Begin to join."""
@@ -141,13 +141,23 @@ class ConsumerGroupReader:
         self._tasks[-1].add_done_callback(self._task_ended)
         self._session.restarts.watch(self._tasks[-1], partial(self._run, work))
 
-    async def finish(self, *, told: bool) -> None:
-        """First half of closing: call the listener, unless it was `told` already, and commit."""
+    async def finish(self, *, told: bool, is_orderly: bool) -> None:
+        """First half of closing: call the listener, unless it was `told` already, and commit.
+
+        A close that `is_orderly` raises the failure of an output that has stopped the commit. Any other comes with an
+        exception, which may be such a failure, so the program does not count as having gone on after it.
+        """
+        self.is_closing = True
         self._session.restarts.are_needed = lambda: True  # also for leaving
         self._session.restarts.resume()
+        if is_orderly:
+            self.outputs.forgive()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._finish(told=told)
+        if is_orderly and (error := self._commits.stopped_by) is not None:
+            self._commits.start_over(error)
+            raise error
 
     async def _finish(self, *, told: bool) -> None:
         final_revocation = None if told else await self.rebalances.final_revocation()
@@ -157,20 +167,9 @@ class ConsumerGroupReader:
         finally:
             positions = self.positions
             # An automatic commit has the processed offsets. Otherwise only start positions without a commit are due.
-            is_automatic = self.rebalances.auto_commit and await self.are_outputs_delivered()
-            points = positions.asked_past() if is_automatic else positions.unsettled()
+            points = positions.asked_past() if self.rebalances.auto_commit else positions.unsettled()
             self._has_last_commit = True
-            log_failures(await self._commits.commit(points))  # earlier commits are settled before this one
-
-    async def are_outputs_delivered(self) -> bool:
-        """See RebalanceHandlerOwner. Records that were given up since the last regular commit count too."""
-        if not self._due_points():
-            return True
-        if await exits.wait_for_producers(LAST_OUTPUTS_S) and exits.times_given_up() == self._times_given_up:
-            return True
-        text = "group %r gets its last records again: a producer of this process has not delivered all of its own"
-        _LOG.warning(text, self.config.group)
-        return False
+            log_failures(await self._commits.commit(points, is_automatic=True))  # earlier commits are settled first
 
     async def depart(self, *, leave: bool) -> None:
         """Second half of closing: leave, and end the tasks."""
@@ -186,6 +185,8 @@ class ConsumerGroupReader:
                     async with asyncio.timeout(LEAVE_TIMEOUT_S):
                         await self._stream.idle()
         finally:
+            self.outputs.is_closed = True
+            outputs.closed(self.outputs)
             self._session.restarts.close()
             await end_tasks(self._tasks)
             self._commits.close(ClientClosedError(Reason.NOT_SERVING, "the consumer was closed"))
@@ -225,6 +226,8 @@ class ConsumerGroupReader:
         """Let process(), as the `drainer`, finish revoked partitions and do the committing. None ends that."""
         self.rebalances.drainer = drainer
         self.rebalances.auto_commit = self.config.auto_commit and drainer is None
+        if drainer is None and (error := self._commits.stopped_by) is not None:  # process() raises it
+            self._start_over(error)
 
     def noted(self, cursor: PartitionCursor, point: CommitPoint) -> CommitPoint:
         """Return the point with a note of the cursor's finished records."""
@@ -235,6 +238,9 @@ class ConsumerGroupReader:
     def ask(self) -> None:
         """Note that the application polls ("asks"), and so is done with those that were handed out."""
         self.positions.ask()
+        self.outputs.asked = outputs.numbers.last
+        if self.outputs.failed:
+            self.outputs.forgive()
         self.rebalances.asked()
         self._last_poll_ms = self.now_ms()
         self._core.asked(self._last_poll_ms)
@@ -247,8 +253,29 @@ class ConsumerGroupReader:
         """Return True if an iteration may take the next record at once. If not, it must call `ask` and wait first."""
         if self._session.clock.monotonic_ms() >= self._unchecked_until_ms or self.rebalances.is_pending:
             return False
+        if self.outputs.failed:
+            return False
         self.positions.ask()
+        self.outputs.asked = outputs.numbers.last
         return True
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the failure of an output has stopped the commits, and was not raised yet."""
+        return self._commits.stopped_by is not None
+
+    def check_outputs(self) -> None:
+        """Raise the failure that has stopped the commits. Call it in a poll, while the program has no records."""
+        if (error := self._commits.stopped_by) is not None:
+            self._start_over(error)
+            raise error
+
+    def _start_over(self, error: PenstockError) -> None:
+        """Read again from the last commit, as after a restart. A run of process() must end first."""
+        if self.rebalances.drainer is None:
+            self._commits.start_over(error)
+            self.staged_offsets.go_back()
+            self._fetcher.discard_finished(self._fetcher.cursors)
 
     def may_give(self) -> bool:
         """Return whether records may be given out now."""
@@ -281,6 +308,9 @@ class ConsumerGroupReader:
         if points:
             self.positions.overrule(points)
             errors |= await self._commits.commit(points)
+        if (failure := next(filter(is_output_failure, errors.values()), None)) is not None:
+            self._start_over(failure)
+            raise failure
         raise_first(errors)
 
     def commit_soon(
@@ -358,6 +388,13 @@ class ConsumerGroupReader:
     async def before_join(self) -> None:
         """See GroupJoinStreamOwner."""
         await self._start_positions.look()
+
+    @property
+    def is_handing_over(self) -> bool:
+        """See OffsetCommitterOwner."""
+        drainer, holds = self.rebalances.drainer, self._core.holds
+        is_ending = self.is_closing or (drainer is not None and drainer.is_stopping)
+        return is_ending or any(hold.state is not PartitionOwnershipState.READ for hold in holds)
 
     def committer(self) -> MemberGeneration:
         """See OffsetCommitterOwner."""
@@ -448,28 +485,7 @@ class ConsumerGroupReader:
     async def _commit_regularly(self) -> None:
         while True:
             await self._session.clock.sleep_ms(self.config.auto_commit_interval_ms)
-            if points := await self._points_with_outputs():
-                log_failures(await self._commits.commit(points))
-
-    def _due_points(self) -> dict[TopicPartition, CommitPoint]:
-        return self.positions.asked_past() if self.rebalances.auto_commit and not self._has_last_commit else {}
-
-    async def _points_with_outputs(self) -> dict[TopicPartition, CommitPoint]:
-        """Return the offsets that are due, once the producers of this process have delivered what they have now.
-
-        Otherwise a process that is killed would lose what it has sent for records that are committed.
-        """
-        points, commits = self._due_points(), self._commits.added
-        if not points:
-            return {}
-        tenures = {partition: self.positions.tenure(partition) for partition in points}
-        times_given_up = exits.times_given_up()
-        if not await exits.wait_for_producers(OUTPUTS_S) or exits.times_given_up() != times_given_up:
-            return {}
-        self._times_given_up = times_given_up
-        still_due = self._due_points() if self._commits.added == commits else {}  # another commit may be further
-        return {
-            partition: points[partition]
-            for partition, latest in still_due.items()
-            if self.positions.tenure(partition) is tenures.get(partition) and points[partition].offset <= latest.offset
-        }
+            self.outputs.first_awaited(outputs.seal())  # forgets those that have their results
+            is_due = self.rebalances.auto_commit and not (self._has_last_commit or self.is_stopped)
+            if is_due and (points := self.positions.asked_past()):
+                log_failures(await self._commits.commit(points, is_automatic=True))

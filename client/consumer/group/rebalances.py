@@ -187,9 +187,6 @@ class RebalanceHandlerOwner(Protocol):
     def changed(self) -> None:
         """Note that the core has changed, or that there is a change to tell the application."""
 
-    async def are_outputs_delivered(self) -> bool:
-        """Wait a moment for the producers of the process. Return whether an automatic commit would lose nothing."""
-
 
 class UncommittedRevocation(NamedTuple):
     """A partition that was given up or lost while records that were handed out were not committed."""
@@ -412,7 +409,7 @@ class RebalanceHandler:
             if not start_position.is_settled
         }
         if unsettled:
-            dependencies.commits.add_commit(unsettled, log_failures)
+            dependencies.commits.add_first_positions(unsettled, log_failures)
         if held and self.listener is not None:
             self._for_application.append(AssignmentChange("assigned", tuple(held)))
         else:
@@ -489,7 +486,7 @@ class RebalanceHandler:
     async def final_revocation(self) -> AssignmentChange | None:
         """Return `announced` after the commit of a drain has ended, since the listener may commit what it reads."""
         if any(hold.state is PartitionOwnershipState.SETTLING for hold in self._announced):
-            await self._dependencies.commits.commit({})  # earlier commits are settled before this one
+            await self._dependencies.commits.commit({}, is_automatic=True)  # earlier commits are settled first
         return self.announced()
 
     def announced(self) -> AssignmentChange | None:
@@ -527,11 +524,10 @@ class RebalanceHandler:
     async def _settle(self, holds: tuple[OwnedPartition, ...], auto_commit: bool) -> None:
         """Commit, then release."""
         positions, core = self._dependencies.positions, self._dependencies.core
-        if auto_commit and positions.asked_past(hold.partition for hold in holds):
-            auto_commit = await self._owner.are_outputs_delivered()
         partitions = [hold.partition for hold in holds if core.holds.has(hold)]
         points = positions.asked_past(partitions) if auto_commit else positions.unsettled(partitions)
-        log_failures(await self._dependencies.commits.commit(points))  # earlier commits are settled before this one
+        # Earlier commits are settled before this one.
+        log_failures(await self._dependencies.commits.commit(points, is_automatic=True))
         released = core.release(holds)
         for hold in released:
             self._announced.discard(hold)

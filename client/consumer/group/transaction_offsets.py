@@ -15,6 +15,7 @@ from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.commits import OffsetCommitter, commit_failed, names, raise_first
 from penstock.client.consumer.group.positions import ConsumerPositions
 from penstock.client.consumer.group.rebalances import RebalanceHandler
+from penstock.client.producer.output_watcher import is_output_failure
 from penstock.client.producer.transaction_offsets import Offsets
 from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import CommitPoint, TopicPartition
@@ -94,7 +95,10 @@ class GroupTransactionOffsets:
         """See TransactionOffsets."""
         self._positions.overrule(points)
         self._staged |= {p: _PendingTransactionOffset(point, self._positions.tenure(p)) for p, point in points.items()}
-        raise_first(await self._commits.commit(points, identity))
+        errors = await self._commits.commit(points, identity)
+        if (failure := next(filter(is_output_failure, errors.values()), None)) is not None:
+            self._commits.start_over(failure)  # the transaction is aborted, and the member goes back with it
+        raise_first(errors)
 
     def committed(self) -> None:
         """See TransactionOffsets.

@@ -5,10 +5,13 @@ In names, `work` is an InFlightRecord, and `progress` is the CommitPositionTrack
 A *lane* is the queue of the records with the same partition and key. A partition's *window* is its polled records from
 the commit position on. A partition is *set aside* (paused) if one slow record makes its window crowd out the others.
 
-Invariants: a record is handled only while its partition is held, no other record of its lane is under way, and those
-before it in its lane are done. Committed offsets are not beyond a record that is not done. The number of records from
-the commit positions on, done or not, is limited to `max_in_flight` over all partitions, and to as many again for each
-partition that was set aside.
+A record is done when its handler has returned and its outputs are stored. Its lane goes on meanwhile, or each record
+would take a round trip. So if an output fails and the record is tried again, those after it in its lane are repeated.
+
+Invariants: a record is handled only while its partition is held, no other handler of its lane is under way, and those
+before it in its lane have returned. Committed offsets are not beyond a record that is not done. The number of records
+from the commit positions on, done or not, is limited to `max_in_flight` over all partitions, and to as many again for
+each partition that was set aside.
 """
 
 from collections import OrderedDict, deque
@@ -31,7 +34,10 @@ _partition_of = attrgetter("topic", "partition")
 class InFlightRecord:
     """One record, and the state of its handling."""
 
-    __slots__ = ("attempts", "begun_ms", "done", "lane", "progress", "record", "running")
+    __slots__ = ("attempts", "begun_ms", "done", "is_replaced", "lane", "progress", "record", "running")
+    is_repeat = False
+    due_ms = 0
+    """It is not handled before this time."""
 
     def __init__(self, record: Record, progress: "CommitPositionTracker", lane: Hashable) -> None:
         self.record = record
@@ -44,6 +50,21 @@ class InFlightRecord:
         """When the handler was called last."""
         self.running = False
         self.done = False
+        self.is_replaced = False
+        """Another object stands for the record, which is handled again. So a failure of this one does not count."""
+
+
+class RepeatedRecord(InFlightRecord):
+    """A record that is handled again after the failure of an output. Its lane waits until it is done.
+
+    Otherwise each failure would repeat all later records once more.
+    """
+
+    is_repeat = True
+
+    def __init__(self, former: InFlightRecord, due_ms: int) -> None:
+        super().__init__(former.record, former.progress, None if former.lane is former else former.lane)
+        self.due_ms = due_ms
 
 
 class CommitPositionTracker:
@@ -113,7 +134,14 @@ class CommitPositionTracker:
         done = (work for work in reversed(self._works) if work.done)
         last_of_lane = self.stopper and next((work for work in done if work.lane == self.stopper.lane), None)
         again = self.stopper if last_of_lane is self.stopper else None
-        return ranges_of((work.record, work.done and work is not again) for work in self._works)
+        open_lanes = set[Hashable]()  # a record whose outputs are pending may lie before finished ones of its lane
+
+        def is_finished(work: InFlightRecord) -> bool:
+            if not work.done:
+                open_lanes.add(work.lane)
+            return work is not again and work.lane not in open_lanes
+
+        return ranges_of((work.record, is_finished(work)) for work in self._works)
 
     def take(self, record: Record, lane: Hashable, now_ms: int) -> InFlightRecord:
         """Add the next record. Its offset must be higher than that of the last one (see `is_next`)."""
@@ -123,6 +151,25 @@ class CommitPositionTracker:
         self._works.append(work)
         self.open_works += 1
         return work
+
+    def has(self, work: InFlightRecord) -> bool:
+        """Return whether a record that is not done is still in the window. A seek or `repeat` may have taken it out."""
+        return work in self._works
+
+    def repeat(self, first: InFlightRecord, due_ms: int) -> list[InFlightRecord]:
+        """Replace this record and the later ones of its lane by new ones, and return those."""
+        works, repeats = list(self._works), list[InFlightRecord]()
+        for index in range(works.index(first), len(works)):
+            if (work := works[index]).lane == first.lane:
+                is_begun, work.is_replaced = work.attempts > 0 or work.is_repeat, True
+                works[index] = (
+                    RepeatedRecord(work, due_ms) if is_begun else InFlightRecord(work.record, self, work.lane)
+                )
+                repeats.append(works[index])
+        repeats[0].attempts = first.attempts
+        self._works = deque(works)
+        self.open_works += len(repeats)
+        return repeats
 
     def is_next(self, offset: int) -> bool:
         """Return whether this offset comes after all records so far. It does not after a seek to an earlier offset."""
@@ -199,16 +246,21 @@ class KeyOrderedQueues:
         """Return the record to handle now, or None. Then call `finish` or `postpone` for it."""
         if self._due:
             self._wake(now_ms)
-        if not self._ready:
-            return None
-        work, _ = self._ready.popitem(last=False)
-        work.running = True
-        return work
+        while self._ready:
+            work, _ = self._ready.popitem(last=False)
+            if work.due_ms <= now_ms:
+                work.running = True
+                return work
+            self.postpone(work, work.due_ms)
+        return None
 
     def finish(self, work: InFlightRecord) -> None:
         """End a record, done or not. The next one of its lane may begin."""
         work.running = False
-        self._advance(work.lane)
+        if self._behind:
+            self._advance(work.lane)
+        else:  # as there, without the cost of its call
+            del self._heads[work.lane]
 
     def postpone(self, work: InFlightRecord, due_ms: int) -> None:
         """Handle the record again at `due_ms`. Its lane waits until then."""
@@ -219,8 +271,18 @@ class KeyOrderedQueues:
 
     def drop(self, unwanted: Callable[[InFlightRecord], bool]) -> list[InFlightRecord]:
         """Remove the `unwanted` records that are not running. Return them."""
+        return self._drop(list(self._heads.items()), unwanted)
+
+    def drop_lane(self, lane: Hashable, after: int) -> list[InFlightRecord]:
+        """Remove the records of this lane that lie after this offset, and are not running. Return them."""
+        heads = [(lane, self._heads[lane])] if lane in self._heads else []
+        return self._drop(heads, lambda work: work.record.offset > after)
+
+    def _drop(
+        self, heads: Iterable[tuple[Hashable, InFlightRecord]], unwanted: Callable[[InFlightRecord], bool]
+    ) -> list[InFlightRecord]:
         dropped: list[InFlightRecord] = []
-        for key, head in list(self._heads.items()):
+        for key, head in heads:
             behind = self._behind.pop(key, ())
             dropped += [work for work in behind if unwanted(work)]
             if kept := [work for work in behind if not unwanted(work)]:
@@ -347,12 +409,45 @@ class RecordScheduler:
 
     def finish(self, work: InFlightRecord, now_ms: int) -> None:
         """Note that a record is done: processed, skipped or written to the dead-letter topic."""
-        self._end(work)
+        if work.running:  # as in `pass_on`, without the cost of its call
+            self._end(work)
+            if self._draining:
+                self._check_time(work, now_ms, self._draining)
         passed = work.progress.finish(work, now_ms)
         if not work.progress.is_lost:
             self.in_flight -= passed
-        if self._draining:  # the worker's next record may be of any of them
-            self._check_time(work, now_ms, self._draining)
+
+    def pass_on(self, work: InFlightRecord, now_ms: int) -> None:
+        """Let the lane go on while the record's outputs are pending. Then call `finish`, `repeat` or `forget`."""
+        if not work.is_repeat:
+            del self._running[work]
+            self._lanes.finish(work)
+            if self._draining:  # the worker's next record may be of any of them
+                self._check_time(work, now_ms, self._draining)
+
+    def repeat(self, work: InFlightRecord, due_ms: int) -> None:
+        """Handle the record again at `due_ms`, and then the later ones of its lane that have passed it."""
+        progress = work.progress
+        if work.running and not work.is_replaced:  # none has passed it
+            self.postpone(work, due_ms)
+        elif not progress.has(work):
+            self.forget(work)
+        else:
+            self._check_time(work, due_ms, [progress])
+            self.forget(work)
+            if not progress.is_cut:
+                for dropped in self._lanes.drop_lane(work.lane, work.record.offset):
+                    dropped.progress.give_up()
+                for repeated in progress.repeat(work, due_ms):
+                    self._lanes.add_work(repeated)
+                if progress.is_ending:
+                    self.drain([progress.partition])
+
+    def forget(self, work: InFlightRecord) -> None:
+        """Stop working on a record that comes again in any case, or whose partition is cut."""
+        if work.running:
+            self._end(work)
+        work.progress.give_up()
 
     def postpone(self, work: InFlightRecord, due_ms: int) -> None:
         """Handle the record again at `due_ms`, unless its partition was cut."""
@@ -518,9 +613,9 @@ class ProcessingStatistics(NamedTuple):
     """Counts since process() began."""
 
     processed: int
-    """Records whose handler has returned."""
+    """Records whose handler has returned, unless one of its outputs has failed."""
     failed: int
-    """How many times a handler or `parse` has raised."""
+    """How many times a handler or `parse` has raised, or a handler's output has failed."""
     retried: int
     """How many times a handler was called again, or will be."""
     skipped: int

@@ -110,6 +110,7 @@ class DeadLetterProducer(Producer):
             delivery_timeout_ms=DELIVERY_TIMEOUT_MS,
             credentials=consumer.credentials,
             address_map=consumer.address_map,
+            holds_commits=False,
         )
         self._dependencies = dependencies
 

@@ -17,7 +17,8 @@ it uses the attempts or a subclass's state. All other ends of an attempt are dea
 | ENDED | the return of `run`, or a second cancellation | |
 
 Invariants: the phase never goes back. The run notes a `Cause` in an attempt before it cancels it. A record is done only
-if its handler has returned, or if the policy says so. The policy is asked only if the attempt has no cause.
+if its handler has returned and what it has sent is stored, or if the policy says so. The policy is asked only if the
+attempt has no cause.
 """
 
 import asyncio
@@ -47,6 +48,7 @@ from penstock.client.consumer.processing.core import NEVER_MS, ProcessingCounter
 from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
 from penstock.client.consumer.processing.permit import ThreadPermit
 from penstock.client.consumer.processing.policies import HandlerError
+from penstock.client.producer.outputs import HandlerCall
 from penstock.client.records import Record
 from penstock.client.tasks import cancelled_afterwards, end_tasks, one_turn, spawn
 from penstock.protocol.errors import PenstockError
@@ -97,13 +99,16 @@ class Cause(Enum):
 class Attempt:
     """One call of the handler, and what the failure policy does after it."""
 
-    __slots__ = ("cause", "context", "ended_ms", "outcome", "record", "span", "task", "thread")
+    __slots__ = ("call", "cause", "context", "ended_ms", "outcome", "record", "span", "task", "thread")
 
-    def __init__(self, record: Record, task: "asyncio.Task[None]") -> None:
+    def __init__(self, record: Record, task: "asyncio.Task[None]", input: object) -> None:  # noqa: A002 - the field's word
+        """`input` is what the run knows the record as."""
         self.record = record
         self.task = task
         self.context: Context
         """The context in which the handler runs and its failure is logged. The worker sets it."""
+        self.call = HandlerCall(input)
+        """The sender of what the handler sends."""
         self.cause: Cause | None = None
         self.thread: concurrent.futures.Future[None] | None = None
         """The work of the thread that calls a plain handler. While it is set, the attempt cannot be cancelled."""
@@ -407,9 +412,11 @@ class HandlerRun(ABC, Generic[A]):
 
     async def _call(self, attempt: A) -> None:
         """Call a coroutine function."""
-        record = await self._prepare(attempt)
-        if record is not None and (result := await self._calls.call(record)) is not None:
-            await run_returned(result, self._calls.handler)
+        calls = self._calls
+        is_prepared = calls.decoder is None and calls.make_span is None and self._enter(attempt)  # saves a coroutine
+        record = attempt.record if is_prepared else await self._prepare(attempt)
+        if record is not None and (result := await calls.call(record)) is not None:
+            await run_returned(result, calls.handler)
 
     def _end_call(self, attempt: A, error: BaseException | None) -> None:
         """Undo `_prepare`, in the attempt's context."""
@@ -571,6 +578,7 @@ class HandlerRun(ABC, Generic[A]):
             refusal, error = error, NeverRunError(Reason.INVALID_ARGUMENT, text)
             error.__cause__ = refusal
         attempt.cause = self._cause_of(attempt, error)
+        attempt.call.is_shared = False
         attempt.ended_ms = self._now_ms()
         if attempt.cause is not Cause.ABANDONED:
             attempt.thread = None

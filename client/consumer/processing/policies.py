@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from penstock.client.checks import shortened
 from penstock.client.consumer.callables import check_runs
+from penstock.client.consumer.queue.options import QUEUE_BACKOFF_MS, QUEUE_MAX_BACKOFF_MS
 from penstock.client.errors import InvalidRequestError
 from penstock.client.records import Headers, Record
 from penstock.protocol.backoff import doubled, jittered
@@ -18,8 +19,6 @@ from penstock.protocol.errors import PortableError
 from penstock.protocol.reasons import Reason
 
 MAX_ATTEMPTS = 1_000_000
-QUEUE_BACKOFF_MS, QUEUE_MAX_BACKOFF_MS = 20_000, 600_000
-"""The default waits of a queue's jobs. Five attempts span 2.5 to 5 minutes, and so outlast a restart of a database."""
 SHORT_SPAN_MS = 60_000
 """Attempts that end within this time do not outlast an ordinary outage."""
 

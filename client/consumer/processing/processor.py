@@ -339,6 +339,7 @@ def processor_of(
         return RecordTracer.configured(reading().settings.bootstrap, reading().session.connections.client_id)
 
     def queue() -> QueueReader | None:
+        reading().note_work()
         return None if reading().queue is None else reading().in_queue()
 
     async def turn() -> None:

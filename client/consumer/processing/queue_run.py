@@ -11,7 +11,8 @@ Invariants:
 
 - A delivery is an attempt if its handler has failed or has taken too long, whatever happens to the run. The exceptions
   are a handler that exits (see `_stop_at`), and a job that a node of 0.21 would drop (see `_would_be_dropped`).
-- A job keeps its lease while its handler runs, unless it is given up or the handler is left behind at the end.
+- A job keeps its lease while its handler runs and until what that has sent is stored, unless it is given up or the
+  handler is left behind at the end.
 - No job runs twice at a time in this process.
 """
 
@@ -21,7 +22,6 @@ import logging
 import random
 import sys
 import traceback
-from contextvars import ContextVar
 from enum import IntEnum
 
 from penstock.client.checks import between, invalid
@@ -50,7 +50,11 @@ from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, NEVER_MS, 
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.reader import QueueReader
+from penstock.client.producer import outputs
+from penstock.client.producer.output_watcher import LAST_WAIT_MS
+from penstock.client.producer.outputs import numbers
 from penstock.protocol import limits
+from penstock.protocol.errors import PenstockError
 
 TURN_MS = 2
 """How long handlers that never wait may keep the event loop. It is short, as each RPC needs several turns."""
@@ -65,8 +69,6 @@ KEPT_MS = 300_000
 """The delay of a failed job that a node of 0.21 would drop."""
 LOOK_S = 0.1
 """How often running handlers are checked for their timeout."""
-_job_of_handler: ContextVar[Job] = ContextVar("job_of_handler")
-"""The job whose handler is running. Tasks that the handler starts inherit it."""
 _in_handlers: dict[tuple[object, ...], object] = {}
 """The attempts whose handlers run in this process, by job, also in threads that an earlier run has left behind."""
 _LOG = logging.getLogger("penstock.client")
@@ -173,6 +175,11 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         if self._config.cancel_lost and not lease.is_settled:
             attempt.interrupt(Cause.LOST)
 
+    def on_unstored(self, job: Job, error: PenstockError) -> None:
+        """See JobHandlers."""
+        self.counters.processed -= job.lease not in self._running
+        self._on_failure(job, error)
+
     def on_error(self, error: BaseException) -> None:
         """See JobHandlers."""
         self._fail(error)
@@ -193,7 +200,8 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         # The lease is extended until well after the handler would count as hung.
         if job is None or not core.start(now_ms, (HUNG_TIMEOUTS + 2) * self._timeout_ms(job.lease)):
             return None
-        attempt = self._running[job.lease] = _JobAttempt(job, task)
+        job.lease.outputs_after = numbers.sealed = numbers.last  # as `seal` does, without the cost of its call
+        attempt = self._running[job.lease] = _JobAttempt(job, task, job)
         return attempt
 
     def _after_next(self) -> None:
@@ -209,7 +217,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _enter(self, attempt: _JobAttempt) -> bool:
         """Refuse while a handler for an earlier delivery of the job still runs in this process."""
         job = attempt.record
-        _job_of_handler.set(job)
+        outputs.current.set(attempt.call)
         # A job's first four fields are its topic, partition, offset and timestamp.
         job_key = (self._reader.config.queue, job[:4])
         if _in_handlers.setdefault(job_key, attempt) is not attempt:
@@ -237,10 +245,13 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             attempt.job_key = None
 
     def _on_done(self, attempt: _JobAttempt, now_ms: int) -> None:
-        lease = attempt.record.lease
-        del self._running[lease]
+        del self._running[attempt.record.lease]
         self.counters.processed += 1
-        self._reader.note_settled(lease, DONE, now_ms)
+        attempt.call.is_shared = False
+        if self._reader.by_hand:  # the handler's own settlement comes first
+            self._reader.take_by_hand_locked()
+        if not self._reader.outputs.holds_handled(attempt.call):
+            self._reader.note_settled(attempt.record.lease, DONE, now_ms)
 
     def _after_done(self) -> None:
         self._reader.plan()
@@ -285,7 +296,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             action = RetryDecision(delay_after(for_queue(None), job.lease.attempts, chance))
         if not isinstance(action, RetryDecision | Skip | DeadLetter):
             self._stop_at(job, failure)
-        elif lease.is_settled or lease.is_lost:
+        elif self._reader.is_settled(lease) or lease.is_lost:
             _log_failure(failure, "after it was settled or lost")
         elif isinstance(action, RetryDecision):
             self._retry(job, failure, action.delay_ms)
@@ -425,6 +436,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         for lease, attempt in self._running.items():
             if (attempt.cause is None or attempt.thread is not None) and not lease.is_settled:
                 _LOG.warning("%s has not ended within stop_timeout_ms, and comes again", lease)
+        await self._reader.end_outputs(max(CLEANUP_MS, min(LAST_WAIT_MS, self._stop_deadline_ms - self._now_ms())))
 
     def _on_abandoned(self, attempt: _JobAttempt) -> None:
         """Put the job back with a delay, so that the program can exit first."""
@@ -441,8 +453,8 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
 
 def current_job() -> Job:
     """See Consumer.current_job."""
-    job = _job_of_handler.get(None)
-    if job is None:
+    job = outputs.input_of_caller()
+    if not isinstance(job, Job):
         raise invalid("there is no current job: only `parse` and the handler of a queue's process() have one")
     return job
 
@@ -459,7 +471,7 @@ def _exit_caused_by(job: Job) -> SystemExit | None:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     for frame in frames:
         if isinstance(step := frame.f_locals.get("self"), asyncio.Handle):
-            return error if step.get_context().get(_job_of_handler) is job else None
+            return error if getattr(step.get_context().get(outputs.current), "input", None) is job else None
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 

@@ -1,9 +1,10 @@
 """One run of `Consumer.process` for partitions: polls records, and commits those that are done.
 
 `RecordScheduler` makes the decisions, `HandlerRun` calls the handlers, and this module does the other IO. It owns one
-task that polls, and one that commits. A record is committed only after it is done. A run ends with `stop`, with the
-first failure that stops it, or when it is cancelled. What is done is then committed, and the consumer's position is the
-first record that is not done. Unless the run has failed, the finished records after it are remembered for the next.
+task that polls, one that commits, and one for the failures of outputs. A record is committed only after it is done. A
+run ends with `stop`, with the first failure that stops it, or when it is cancelled. What is done is then committed, and
+the consumer's position is the first record that is not done. Unless the run has failed, the finished records after it
+are remembered for the next.
 
 In names, `work` is an InFlightRecord, `progress` tracks its partition, and *feeding* is polling. *Room* is how many
 more records `max_in_flight` allows. To *cut* a partition is to call no more handlers for it.
@@ -11,10 +12,11 @@ more records `max_in_flight` allows. To *cut* a partition is to call no more han
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from contextvars import ContextVar
 from typing import Protocol
 
+from penstock.client import contexts
 from penstock.client.clock import Clock
 from penstock.client.consumer.finished import Finished
 from penstock.client.consumer.listener import RevocationDrainer
@@ -33,6 +35,9 @@ from penstock.client.consumer.processing.options import ProcessConfig
 from penstock.client.consumer.processing.policies import RetryDecision
 from penstock.client.consumer.processing.stops import is_in_signal_handler
 from penstock.client.errors import CommitFailedError
+from penstock.client.producer import outputs
+from penstock.client.producer.output_watcher import LAST_WAIT_MS, OutputWatcher, is_awaited
+from penstock.client.producer.outputs import HandlerCall
 from penstock.client.records import CommitPoint, Record, TopicPartition
 from penstock.protocol.errors import PenstockError
 
@@ -50,7 +55,6 @@ UNNOTED_GAPS_MS = 30_000
 POLICY_MS = 4_000
 """How long a stop or a revocation waits for a dead letter that is being written."""
 _POLICY_APPLIES = (Exception, SystemExit, KeyboardInterrupt, asyncio.CancelledError)
-_work_of_handler: ContextVar[InFlightRecord | None] = ContextVar("work_of_handler", default=None)
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -139,6 +143,12 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         self._feeding: asyncio.Task[None] | None = None
         self._gaps_end_ms = NEVER_MS
         """Until when a stop begins records that lie before one that was begun. It only comes forward."""
+        what_waits = f"process() of group {source.group!r} waits" if source.group else "process() waits"
+        self._watcher = OutputWatcher(what_waits, self._on_outputs, self._now_ms, self._lock)
+        """It has the calls of the handlers that have returned, until their outputs have results."""
+        self._unstored: deque[tuple[HandlerCall, PenstockError]] = deque()
+        """The calls that wait for the policy, because an output has failed."""
+        self._has_unstored = asyncio.Event()
 
     @property
     def statistics(self) -> ProcessingStatistics:
@@ -174,6 +184,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         self._source.drive(self)
         self._feeding = self._spawn(self._feed())
         self._spawn(self._commit_often())
+        self._spawn(self._apply_policy_to_unstored())
 
     # -- polling records
 
@@ -225,7 +236,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         work = core.next(now_ms)
         if work is None:
             return None
-        attempt = _RecordAttempt(work.record, task)
+        attempt = _RecordAttempt(work.record, task, work)
         attempt.work = work
         return attempt
 
@@ -234,17 +245,62 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             self._wake(1 if self._calls.is_async else WAKE_AT_ONCE)
 
     def _enter(self, attempt: _RecordAttempt) -> bool:
-        _work_of_handler.set(attempt.work)
+        outputs.current.set(attempt.call)
         return True
 
     def _on_idle(self) -> float | None:
+        if not self._attempts and self._core.room <= 0:  # no further record can join the batches
+            self._watcher.end_linger()
         due_ms = self._core.next_due_ms
         return None if due_ms is None else (due_ms - self._now_ms()) / 1000
 
     def _on_done(self, attempt: _RecordAttempt, now_ms: int) -> None:
         if not attempt.work.progress.is_lost:
             self.counters.processed += 1
-        self._core.finish(attempt.work, now_ms)
+        call = attempt.call
+        call.is_shared = False
+        if call.pending or call.failure is not None or call.further:
+            self._core.pass_on(attempt.work, now_ms)
+            self._watcher.watch(call if call.pending or not call.further else call.further[0], call)
+        else:
+            self._core.finish(attempt.work, now_ms)
+
+    def _on_outputs(self, calls: list[HandlerCall]) -> None:
+        now_ms, finish = self._now_ms(), self._core.finish
+        stored = [call for call in calls if not (call.pending or call.further or call.failure) or self._is_stored(call)]
+        for call in reversed(stored):  # so the position of a partition moves once
+            finish(call.input, now_ms)
+        self._after_next()
+        self._notify()
+
+    def _is_stored(self, call: HandlerCall) -> bool:
+        """Return True, or else wait on, or leave the call to the policy."""
+        sent = call.outputs
+        if (awaited := next(filter(is_awaited, sent), None)) is not None:
+            self._watcher.watch(awaited, call)
+        elif failures := outputs.unseen_failures(sent):
+            self._unstored.append((call, failures[0].error))
+            self._has_unstored.set()
+        else:
+            return True
+        return False
+
+    async def _apply_policy_to_unstored(self) -> None:
+        while True:
+            await self._has_unstored.wait()
+            await self._permit.locked(contexts.run_in(contexts.fresh(), self._on_unstored(*self._unstored[0])))
+
+    async def _on_unstored(self, call: HandlerCall, error: PenstockError) -> None:
+        for one in call.outputs:
+            one.report()
+        self.counters.processed -= not call.input.progress.is_lost
+        if not await self._on_failure(call.input, error):
+            self._core.forget(call.input)
+        self._unstored.popleft()
+        if not self._unstored:
+            self._has_unstored.clear()
+        self._after_next()
+        self._notify()
 
     async def _on_raised(self, attempt: _RecordAttempt, error: BaseException) -> None:
         try:
@@ -255,22 +311,32 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         finally:
             self._core.give_up(attempt.work)  # does nothing if the record is done or postponed
 
-    async def _on_failure(self, work: InFlightRecord, error: BaseException) -> None:
-        """Carry out the policy, unless the record comes again in any case."""
+    async def _on_failure(self, work: InFlightRecord, error: BaseException) -> bool:
+        """Carry out the policy, unless the record comes again in any case. Return whether the core has its outcome."""
         self.counters.failed += 1
         if not isinstance(error, _POLICY_APPLIES):
             self._fail(error)
         if work.progress.is_lost or self._error is not None:
-            return
+            return False
+        if work.is_replaced:
+            self._core.forget(work)
+            return True
         outcome = await self._failures.settle(work.record, work.attempts, error)
         if isinstance(outcome, RetryDecision):
-            self._core.postpone(work, self._now_ms() + outcome.delay_ms)  # `_next` returns it again
+            self._core.repeat(work, self._now_ms() + outcome.delay_ms)  # `_next` returns it again
         elif outcome is None:
             self._core.finish(work, self._now_ms())
         else:
             self._fail(outcome)
+            return False
+        return True
 
     # -- the consumer's RevocationDrainer
+
+    @property
+    def is_stopping(self) -> bool:
+        """See RevocationDrainer."""
+        return self._is_stopping
 
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, CommitPoint]:
         """See RevocationDrainer."""
@@ -309,6 +375,17 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             _LOG.warning("the dead letter of %s-%d offset %d takes too long: it comes again", *attempt.record[:3])
             attempt.interrupt(Cause.DEADLINE)
         await self._until(lambda: not awaited(), None)
+        await self._await_outputs(trackers)
+
+    async def _await_outputs(self, trackers: set[CommitPositionTracker]) -> None:
+        def storing() -> list[HandlerCall]:
+            calls = [*self._watcher.items, *(call for call, _ in self._unstored)]
+            return [call for call in calls if call.input.progress in trackers and not call.input.progress.is_lost]
+
+        self._watcher.end_linger()
+        await self._until(lambda: self._phase >= Phase.OVERDUE or not storing(), LAST_WAIT_MS / 1000)
+        if left := storing():
+            _LOG.warning("%d records come again, because what their handlers have sent is not stored yet", len(left))
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
         """See RevocationDrainer."""
@@ -404,6 +481,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             _LOG.warning(text, len(self._attempts))
 
     async def _close(self) -> None:
+        self._watcher.take_all()
         self._rewind()
         self._source.drive(None)
         await self._failures.close()
@@ -421,8 +499,8 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
 
 def work_of_caller() -> InFlightRecord | None:
     """Return the record whose handler calls this, itself or through something that has inherited its context."""
-    work = _work_of_handler.get()
-    return None if work is None or is_in_signal_handler() else work
+    work = outputs.input_of_caller()
+    return work if isinstance(work, InFlightRecord) and not is_in_signal_handler() else None
 
 
 def _not_lost(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:

@@ -235,6 +235,11 @@ class WorkerCore:
 
     # -- time
 
+    def keep(self, receipts: Iterable[bytes], until_ms: int) -> None:
+        """Extend the leases of these started jobs at least until this time."""
+        for lease in filter(None, map(self.started.get, receipts)):
+            lease.extend_until_ms = max(lease.extend_until_ms or 0, until_ms)
+
     def look(self, now_ms: int) -> list[Lease]:
         """Do what is due: put back unstarted jobs, and ask for extensions. Return the leases that have ended."""
         while self._taken and self._taken[0].return_ms <= now_ms:

@@ -26,6 +26,7 @@ class Lease:
         "is_only",
         "is_over",
         "is_settled",
+        "outputs_after",
         "owner",
         "place",
         "queue",
@@ -47,6 +48,8 @@ class Lease:
         """Nobody else has the job before this time."""
         self.began_ms = 0
         """When the worker has started the job."""
+        self.outputs_after = 0
+        """What is sent for the job has Outputs with higher numbers."""
         self.attempts = 1
         """The job's deliveries, without those that were lost: whose lease ran out, or whose worker closed."""
         self.is_last = False

@@ -12,6 +12,8 @@ from penstock.protocol import limits
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
+QUEUE_BACKOFF_MS, QUEUE_MAX_BACKOFF_MS = 20_000, 600_000
+"""The default waits of a queue's jobs. Five attempts span 2.5 to 5 minutes, and so outlast a restart of a database."""
 STARTS = {"earliest": pb.QUEUE_START_EARLIEST, "latest": pb.QUEUE_START_LATEST}
 MAX_AUTO_EXTEND_MS = 7 * 86_400_000
 _SHARED = ("topics", "client_id", "max_poll_interval_ms")

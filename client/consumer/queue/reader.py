@@ -40,7 +40,8 @@ from penstock.client.consumer.queue.core import (
     fill,
 )
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
-from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
+from penstock.client.consumer.queue.options import QUEUE_BACKOFF_MS, QUEUE_MAX_BACKOFF_MS, QueueConfig, QueueNeeds
+from penstock.client.consumer.queue.outputs import JobOutputs, SentFor, sent_by_caller
 from penstock.client.consumer.queue.suspects import Separation
 from penstock.client.consumer.queue.watchdog import LeaseWatchdog, WatchedWorker
 from penstock.client.consumer.queue.wording import Wording
@@ -52,11 +53,13 @@ from penstock.client.errors import (
     WrongTypeError,
 )
 from penstock.client.network.session import ClientSession
+from penstock.client.producer import outputs
+from penstock.client.producer.output_watcher import LAST_WAIT_MS, output_failed
 from penstock.client.records import Record
 from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
 from penstock.client.tasks import call_on, end_tasks, one_turn, spawn
 from penstock.protocol import limits
-from penstock.protocol.backoff import Backoff
+from penstock.protocol.backoff import Backoff, doubled, jittered
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
@@ -78,6 +81,8 @@ RETRY_MS = 25
 """How often the reader asks again while a job that must run alone keeps it from taking others."""
 TIMER_MS = 1_000
 """The longest timer that is set, because an event loop's timers stand still while the machine sleeps."""
+SHARED_FAILURE_MS = 1_000
+"""The delay of a job that goes back for a failed output which may be another job's."""
 MAX_NAMED_JOBS = 10_000
 """How many lost jobs are remembered for the error of the next commit."""
 _LOG = logging.getLogger("penstock.client")
@@ -97,6 +102,9 @@ class JobHandlers(Protocol):
 
     def on_ended(self, lease: Lease) -> None:
         """Note that a lease has expired or is lost. This may be called twice for one lease."""
+
+    def on_unstored(self, job: Job, error: PenstockError) -> None:
+        """Note that an output has failed, of a job that would have been done."""
 
     def on_error(self, error: BaseException) -> None:
         """Note that jobs cannot be taken or settled, and that a retry does not help."""
@@ -136,10 +144,10 @@ class QueueReader:
         self.has_dead_letter_topic = False
         """According to the last Take. It is False only while a node of 0.21 may drop the jobs that are given up."""
         self.max_deliveries = 1
-        self._by_hand: deque[tuple[list[Lease], Action, int, str]] = deque()
+        self.by_hand: deque[tuple[list[Job], Action, int, str, SentFor | None]] = deque()
         """The application's settlements that wait for the event loop. Any thread appends, and they come first."""
         self._is_told = False
-        """The event loop is about to take all of `_by_hand`."""
+        """The event loop is about to take all of `by_hand`."""
         self._session = session
         self._decoding = decoding
         self._timeout_ms = consumer.request_timeout_ms
@@ -190,6 +198,9 @@ class QueueReader:
         self._context = contexts.fresh()
         """The context of the calls and their log lines, which concern all jobs."""
         self._watchdog: LeaseWatchdog | None = None
+        self.outputs = JobOutputs(config.queue, self, self.now_ms, self.lock)
+        self._output_failure: PenstockError | None = None
+        """For the next poll, commit or close to raise."""
         session.connections.cluster.on_gone.append(self._start_afresh)
 
     def start_watchdog(self) -> None:
@@ -210,11 +221,12 @@ class QueueReader:
         handlers = self._handlers
         return (handlers and handlers.deadline_ms(lease)) or lease.extend_until_ms or 0
 
-    async def finish(self) -> None:
-        """First half of closing: put back all jobs, and send the settlements."""
+    async def finish(self, *, is_orderly: bool = False) -> None:
+        """First half of closing: put back all jobs, and send the settlements. See ConsumerRuntime.finish."""
         self.take_by_hand()
         self._is_closed = True
         self._wake_waiters()
+        await self.end_outputs(LAST_WAIT_MS)
         since_ms = self._coordinator.failing_since_ms
         # The time that was already spent on a failing coordinator counts against the timeout.
         waited_ms = self._timeout_ms if self._waited_in_vain else 0 if since_ms is None else self.now_ms() - since_ms
@@ -223,11 +235,15 @@ class QueueReader:
             await self.release(max(self._timeout_ms - waited_ms, min(self._timeout_ms, ANSWER_MS)))
         except PenstockError as error:
             self._log(logging.WARNING, self.wording.unsettled, why=error)
+        if is_orderly:
+            self._raise_output_failure()
 
     async def close(self) -> None:
         """End the tasks and the timer."""
         self._is_closed, self._resume_ms = True, NEVER_MS
         self.separation.leave(self.core)
+        with self.lock:
+            self.outputs.close()
         if self._watchdog is not None:
             self._watchdog.close()
         tasks = self._preparing, self._taking, self._settling, self._watch_task
@@ -352,7 +368,8 @@ class QueueReader:
     def is_behind(self) -> bool:
         """Whether a call is under way that does not wait for jobs, or one that has failed is to be repeated."""
         is_taking = self._taking is not None and not self._take_waits
-        return is_taking or self._settling is not None or self.now_ms() < self._resume_ms
+        is_settling = self._settling is not None or bool(self.outputs.waiting)
+        return is_taking or is_settling or self.now_ms() < self._resume_ms
 
     @property
     def is_fit(self) -> bool:
@@ -396,6 +413,8 @@ class QueueReader:
         await self.turn()  # let calls go on, even if the application never waits
         while True:
             self._check_reader()
+            if self._output_failure is not None:
+                self._raise_output_failure()
             if self._error is not None:
                 error, self._error = self._error, None
                 raise error
@@ -428,9 +447,12 @@ class QueueReader:
 
     def _hand_out(self, most: int) -> list[Record[Any, Any]]:
         """Return up to `most` jobs. A decoding error is raised only if it concerns the first job."""
-        core, now_ms, jobs = self.core, self.now_ms(), list[Record[Any, Any]]()
+        core, now_ms = self.core, self.now_ms()
+        jobs: list[Record[Any, Any]] = []
         extend_for_ms = self.config.auto_extend_ms or self.config.job_timeout_ms(self._lease_ms)
+        outputs_after = outputs.seal()
         while len(jobs) < most and (job := core.first(now_ms)) is not None:
+            job.lease.outputs_after = outputs_after
             try:
                 decoded = job if self._decoding is None else self._decoding.decode(job)
             except (MissingSchemaError, UndecodableRecordError) as error:
@@ -460,10 +482,11 @@ class QueueReader:
         if action == UNTOUCHED and reason:
             raise invalid("a job that goes back untouched has no reason")
         reason = reason and shortened(reason, limits.MAX_REASON_BYTES)
-        leases = self._leases_of(jobs)
+        own_jobs = self._jobs_of(jobs)
         if action != DONE:
-            self._decline(leases, action, reason)
-        self._by_hand.append((leases, action, int(delay_ms), reason))
+            self._decline([job.lease for job in own_jobs], action, reason)
+        sent = sent_by_caller() if action == DONE else None
+        self.by_hand.append((own_jobs, action, int(delay_ms), reason, sent))
         if not self._is_told:
             try:
                 self._is_told = True
@@ -488,16 +511,18 @@ class QueueReader:
     def take_by_hand(self) -> None:
         """Make the settlements that wait. A task may go on after a thread's call before the event loop has turned."""
         with self.lock:
-            if self._by_hand:
-                self._take_by_hand()
+            if self.by_hand:
+                self.take_by_hand_locked()
                 self.plan()
 
-    def _take_by_hand(self) -> None:
-        while self._by_hand:
-            leases, action, delay_ms, reason = self._by_hand.popleft()
+    def take_by_hand_locked(self) -> None:
+        """Like `take_by_hand`, for any thread that holds `lock`. Nothing is sent before the next `plan`."""
+        while self.by_hand:
+            jobs, action, delay_ms, reason, sent = self.by_hand.popleft()
             now_ms = self.now_ms()
-            for lease in leases:
-                self._settle_one(lease, action, now_ms, delay_ms, reason)
+            if sent is None or not self.outputs.holds(jobs, sent, len(self.core.started)):
+                for job in jobs:
+                    self._settle_one(job.lease, action, now_ms, delay_ms, reason)
             if action == UNTOUCHED:
                 self._put_back_number = self.core.last_number
 
@@ -509,11 +534,17 @@ class QueueReader:
 
     def note_settled(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
         """Like `settle`, for any thread that holds `lock`. Nothing is sent before the next `plan`."""
-        if self._by_hand:
-            self._take_by_hand()
+        if self.by_hand:
+            self.take_by_hand_locked()
         self._settle_one(lease, action, now_ms, delay_ms, reason)
 
+    def is_settled(self, lease: Lease) -> bool:
+        """Return whether further settlements of this job are ignored."""
+        return lease.is_settled or lease.receipt in self.outputs.waiting
+
     def _settle_one(self, lease: Lease, action: Action, now_ms: int, delay_ms: int, reason: str) -> None:
+        if lease.receipt in self.outputs.waiting:
+            return
         if not lease.is_lost:
             self.core.settle(lease, action, now_ms, delay_ms, reason)
         elif action == DONE and lease.owner == self._owner:  # it may still count (rule 49)
@@ -526,10 +557,12 @@ class QueueReader:
     async def extend(self, jobs: Iterable[JobOrMany]) -> None:
         """See Consumer.extend."""
         self.take_by_hand()
-        given = self._leases_of(jobs)
+        given = [job.lease for job in self._jobs_of(jobs)]
         self.separation.extended_ms = self.now_ms()
         with self.lock:
-            leases = [lease if lease.is_lost else self.core.extend(lease) for lease in given if not lease.is_settled]
+            leases = [
+                lease if lease.is_lost else self.core.extend(lease) for lease in given if not self.is_settled(lease)
+            ]
         if given and not leases:
             raise invalid(f"{given[0]} is settled, and has no lease to extend")
         await self._flush(self._timeout_ms)
@@ -539,15 +572,17 @@ class QueueReader:
     async def commit(self) -> None:
         """See Consumer.commit."""
         self.take_by_hand()
+        await self._await_outputs(NEVER_MS)
         await self._flush(self._timeout_ms)
+        self._raise_output_failure()
         with self.lock:
             lost, self._lost = self._lost, None
         if lost is not None:
             raise _lost_error(*lost)
 
-    def _leases_of(self, given: Iterable[JobOrMany]) -> list[Lease]:
-        """Return the leases of the jobs. Raise an error for the first that is not a job of this consumer."""
-        leases = []
+    def _jobs_of(self, given: Iterable[JobOrMany]) -> list[Job]:
+        """Return the jobs one by one. Raise an error for the first that is not a job of this consumer."""
+        jobs: list[Any] = []
         for one in given:
             for job in (one,) if type(one) is Job else _each(one):
                 lease = getattr(job, "lease", None) if isinstance(job, Job) else None
@@ -556,8 +591,8 @@ class QueueReader:
                     raise WrongTypeError(Reason.INVALID_ARGUMENT, text)
                 if lease.owner != self._owner and not lease.is_lost:
                     raise invalid(f"{lease} was taken by another consumer, or before this one was opened again")
-                leases.append(lease)
-        return leases
+                jobs.append(job)
+        return jobs
 
     async def _flush(self, timeout_ms: int) -> None:
         """Wait for the answers to all settlements so far. They are still sent after an error."""
@@ -576,6 +611,61 @@ class QueueReader:
             why = self._coordinator.last_error or "no answer"
             raise OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, f"jobs were not settled within {timeout_ms} ms: {why}")
 
+    # -- outputs
+
+    def on_stored(self, jobs: list[Job]) -> None:
+        """See JobOutputsOwner."""
+        now_ms = self.now_ms()
+        for job in jobs:
+            if (lease := job.lease).is_lost:
+                self._settle_one(lease, DONE, now_ms, 0, "")
+            else:  # as there, without the cost of its call
+                self.core.settle(lease, DONE, now_ms)
+        self.plan()
+        self._wake_waiters()
+
+    def on_unstored(self, jobs: Sequence[Job], failure: outputs.OutputFailure, *, is_attempt: bool) -> None:
+        """See JobOutputsOwner."""
+        now_ms, error = self.now_ms(), output_failed(failure, f"so {_some([job.lease for job in jobs])} is not done")
+        for job in jobs:
+            if not is_attempt:
+                self._settle_one(job.lease, UNTOUCHED, now_ms, SHARED_FAILURE_MS, "")
+            elif self._handlers is not None:
+                self._handlers.on_unstored(job, failure.error)
+            else:
+                reason = shortened(error.message, limits.MAX_REASON_BYTES)
+                most_ms = doubled(QUEUE_BACKOFF_MS, QUEUE_MAX_BACKOFF_MS, job.lease.attempts - 1)
+                delay_ms = round(jittered(most_ms, self._session.rng.random()))
+                self._decline([job.lease], AGAIN, reason)
+                self._settle_one(job.lease, AGAIN, now_ms, delay_ms, reason)
+        if self._handlers is None and self._output_failure is None:
+            self._output_failure = error
+            _LOG.warning("%s", error.message)
+
+    def _raise_output_failure(self) -> None:
+        error, self._output_failure = self._output_failure, None
+        if error is not None:
+            raise error
+
+    async def _await_outputs(self, until_ms: int) -> None:
+        with self.lock:
+            self.outputs.end_linger()
+        await self._wait_until(partial(self.outputs.are_settled, outputs.seal()), until_ms)
+
+    async def end_outputs(self, timeout_ms: int) -> None:
+        """Wait a moment for the jobs whose outputs are not stored yet, and put back those that are left."""
+        self.take_by_hand()
+        await self._await_outputs(self.now_ms() + timeout_ms)
+        with self.lock:
+            if leases := [job.lease for job in self.outputs.take_all()]:
+                _LOG.warning("%s comes again, because what was sent for it is not stored yet", _some(leases))
+            for lease in leases:
+                self._settle_one(lease, UNTOUCHED, self.now_ms(), 0, "")
+
+    def oldest_outputs(self) -> int:
+        """See JobOutputsOwner."""
+        return next((lease.outputs_after for lease in self.core.started.values()), outputs.numbers.last)
+
     # -- calls
 
     def plan(self) -> None:
@@ -591,7 +681,10 @@ class QueueReader:
         with self.lock:
             core, now_ms = self.core, self.now_ms()
             if now_ms >= core.due_ms:
+                core.keep(self.outputs.waiting, now_ms + self._lease_ms)
                 self._on_over(core.look(now_ms))
+            if self.outputs.waiting and not core.unstarted:  # no further record is about to join their batches
+                self.outputs.end_linger()
             if now_ms >= self._resume_ms:
                 self._begin_take(now_ms)
                 is_urgent = self._flushes > 0 or self._take_waits or now_ms >= core.send_ms

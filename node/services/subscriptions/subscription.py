@@ -49,6 +49,9 @@ class SubscriberAckHandler:
     rebalance timeout ends. Loop thread only.
     """
 
+    is_stopping = False
+    """See RevocationDrainer. A node sends no outputs, so nothing depends on it."""
+
     def __init__(
         self, group: ConsumerGroupReader, most_records: int, timeout_ms: int, now_ms: Callable[[], int]
     ) -> None:
@@ -252,7 +255,7 @@ class SubscribeStreamHandler:
     async def close(self) -> None:
         """End the consumer. It leaves its group."""
         try:
-            await self._reading.finish(told=True)  # `told` skips the call of a rebalance listener
+            await self._reading.finish(told=True, is_orderly=False)  # `told` skips the call of a rebalance listener
         finally:
             await self._reading.close(leave=True)
 

@@ -19,7 +19,7 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
-from penstock.client.producer import deliveries
+from penstock.client.producer import losses
 from tests.client.conftest import HOUR_MS, ServedCluster, with_clock
 from tests.client.reference_server import Cluster
 from tests.refusing import REFUSING
@@ -33,7 +33,7 @@ NO_TOPIC = "topic 'nope' does not exist"
 async def test_futures_that_nobody_asks(
     cluster: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, kept: int
 ) -> None:
-    monkeypatch.setattr(deliveries, "MAX_FUTURES", kept)
+    monkeypatch.setattr(losses, "MAX_FUTURES", kept)
     async with Producer(cluster.bootstrap()) as producer:
         futures = [await producer.send("nope", b"") for _ in range(5)]
         producer.send_nowait("nope", b"", on_delivery=lambda *_: None)
@@ -68,7 +68,7 @@ async def test_what_is_raised_or_awaited_gives_no_warning(cluster: Cluster, capl
 async def test_a_producer_that_stays_open_warns_too_and_only_once(
     cluster: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deliveries, "WARN_AFTER_S", 0)
+    monkeypatch.setattr(losses, "WARN_AFTER_S", 0)
     producer = Producer(cluster.bootstrap())
     await producer.open()
     producer.send_nowait("nope", b"")

@@ -16,8 +16,10 @@ _add_commit = OffsetCommitter.add_commit
 _mutant = partial(Mutant, worlds=failures(run), budget=800)
 
 
-def _commits_at_once(self: OffsetCommitter, offsets: Any, on_settled: Any, transaction: object = None) -> None:
-    _add_commit(self, offsets, on_settled)
+def _commits_at_once(
+    self: OffsetCommitter, offsets: Any, on_settled: Any, transaction: object = None, **kind: Any
+) -> None:
+    _add_commit(self, offsets, on_settled, **kind)
 
 
 async def _does_not_wait(self: StartPositionResolver, holds: object) -> None: ...

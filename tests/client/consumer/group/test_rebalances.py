@@ -43,7 +43,7 @@ class Noted:
         self._note(offsets)
         on_settled({})
 
-    async def commit(self, offsets: Offsets) -> dict[TopicPartition, PenstockError]:
+    async def commit(self, offsets: Offsets, *, is_automatic: bool = False) -> dict[TopicPartition, PenstockError]:
         await self.gate.wait()
         self._note(offsets)
         return {}
@@ -86,9 +86,6 @@ class Bench:
         self.rebalances = RebalanceHandler(self.dependencies, self.session, self, auto_commit=True)
         self.core.open(0)
         self.core.received(joined(), 0)
-
-    async def are_outputs_delivered(self) -> bool:
-        return True
 
     def changed(self) -> None:
         for change in self.core.take_changes():

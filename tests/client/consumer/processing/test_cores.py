@@ -410,3 +410,37 @@ def test_the_error_of_a_handler_names_the_record_and_the_cause() -> None:
         "the record at orders-0 offset 7 failed in its handler (2 attempts): ValueError: no"
     )
     assert "cannot be parsed" in str(HandlerError(failure(0, "parse")))
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_whatever_outputs_fail_each_key_ends_in_its_order_and_nothing_unstored_is_committed(seed):
+    chance, made, count = random.Random(seed), core(), 30
+    made.add_records([record(offset, chance.choice([b"a", b"b", b"c"])) for offset in range(count)], 0)
+    running, storing, stored, calls, failures = [], [], set(), [], defaultdict(int)
+    for now_ms in range(100_000):
+        step = chance.randrange(3)
+        if step == 0 and (work := made.next(now_ms)) is not None:
+            assert all(one.lane != work.lane for one in running)
+            running.append(work)
+            calls.append(work.record)
+        elif step == 1 and running:
+            made.pass_on(work := running.pop(chance.randrange(len(running))), now_ms)
+            storing.append(work)
+        elif step == 2 and storing and chance.random() < 0.3:
+            work = storing.pop(chance.randrange(len(storing)))
+            if chance.random() < 0.2:
+                failures[work.record.key] += 1
+                made.repeat(work, now_ms + 5)
+            else:
+                stored.add(work.record.offset)
+                made.finish(work, now_ms)
+        assert stored >= set(range(made.positions()[P0]))
+        if not (made.in_flight or running or storing):
+            break
+    assert made.to_commit()[P0].offset == count
+    assert made.is_drained([P0])
+    last_calls = list(dict.fromkeys(reversed(calls)))[::-1]
+    for key in b"a", b"b", b"c":
+        in_order = [one.offset for one in last_calls if one.key == key]
+        assert in_order == sorted(in_order)
+        assert all(calls.count(one) <= 1 + failures[key] for one in calls if one.key == key)
