@@ -5,7 +5,7 @@ A mark counts for the group or queue that has read the record, or else for all w
 Guarantees: they do not handle a marked record again in any process that uses the same file, also after crashes. Nor do
 they handle two records with the same id at the same time in one process. If the process crashes after a wrapped handler
 has returned and before its mark is written, the handler runs again. `transaction` avoids that: it writes the effect and
-the mark together.
+the mark together. A record is marked only when what was sent for it is stored.
 There is no guarantee for marks that were deleted because of their age or number, or between machines: each has its own
 file.
 """
@@ -17,7 +17,7 @@ import logging
 import os
 import struct
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import copy_context
@@ -30,8 +30,11 @@ from penstock.client.clock import Clock, SystemClock
 from penstock.client.consumer.callables import check_has_run, check_runs, no_thread
 from penstock.client.consumer.group_records import GroupRecord
 from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore, Mark
+from penstock.client.consumer.output_results import await_results, await_stored, need_own_loop, wait_until_stored
 from penstock.client.consumer.processing.calls import is_asynchronous, run_returned
 from penstock.client.consumer.queue.jobs import Job, Lease
+from penstock.client.consumer.read_topics import topic_id_of
+from penstock.client.producer import outputs
 from penstock.client.records import Record
 from penstock.client.tasks import spawn
 from penstock.protocol.lineage import ContinuedTopicId
@@ -48,7 +51,7 @@ _RECORD_ID = struct.Struct(">IqqH")
 _LOG = logging.getLogger("penstock.client")
 _INHERITED = (
     "%s is skipped, because it was handled in a topic that a restore or a promotion links to this one. So may be "
-    "further records of this topic. If the handler's effects were lost, as outputs in a lost cluster are, give the "
+    "further records of this topic. If the handler's effects were lost with the cluster, give the "
     "Deduplicator a new `scope`, and set the group back to where the restore or the promotion had put it"
 )
 H = TypeVar("H", bound=Callable[[Record], object])
@@ -70,6 +73,7 @@ class Deduplicator:
     """A durable filter for records that were handled before. Thread-safe. Use it as a context manager, or close it.
 
     A mark counts only for the group or queue that has read the record. Consumers with neither share their marks.
+    If its handler has sent records, it does not count after a restore or a promotion, which may have lost them.
 
     - `path`: an SQLite database, which is created if it does not exist. It may be the application's own.
     - `key`: returns the message id of a record. By default, a record is identified by topic, partition, offset and
@@ -109,6 +113,8 @@ class Deduplicator:
         self._lock = threading.Lock()
         self._claims: dict[_Claim, Future[None]] = {}
         """Ids whose handlers run in this process. The future is done when the handler has ended."""
+        self._marking: dict[_Claim, asyncio.Task[None]] = {}
+        """Ids that count as marked, and whose marks are written when their outputs are stored."""
         self._duplicates = 0
         self._warned: set[bytes] = set()
         """The ids of the topics in which a mark from a related topic was met."""
@@ -130,18 +136,43 @@ class Deduplicator:
 
     def seen(self, record: Record) -> bool:
         """Return whether the record is marked as done."""
+        if (sender := outputs.current.get()) is not None:
+            sender.looked_up_at = outputs.seal()
         return self._is_marked(record, self._mark_of(record))
 
     def done(self, record: Record) -> None:
-        """Mark the record as done. Return when the mark is durable."""
-        self._marks.put(self._mark_of(record))
+        """Mark the record as done, once what the caller has sent since `seen` is stored. Raises the failure of that.
+
+        Returns when the mark is durable. But it cannot wait for an asyncio producer of the caller's event loop: then
+        the mark is written later, unless a record fails.
+        """
+        self._mark_when_stored(self._mark_of(record), _sent_since_look_up())
+
+    def _mark_when_stored(self, mark: Mark, sent: Sequence[outputs.Outputs]) -> None:
+        if need_own_loop(sent):
+            outputs.seal()
+            self._marking[mark.owner, mark.ids[0]] = spawn(self._mark_later(mark, sent))
+        else:
+            wait_until_stored(sent)
+            self._marks.put(mark, has_outputs=bool(sent))
+
+    async def _mark_later(self, mark: Mark, sent: Sequence[outputs.Outputs]) -> None:
+        try:
+            await await_results(sent)
+            if not outputs.unseen_failures(sent):  # else the consumer raises that, and the record comes again
+                self._marks.put(mark, has_outputs=True)
+        except DeduplicationError as error:
+            _LOG.warning("a record that was handled is not marked: %s", error)
+        finally:
+            self._marking.pop((mark.owner, mark.ids[0]), None)
 
     def wrap(self, handler: H) -> H:
         """Return a handler that skips marked records, calls this one for the others, and marks them when it returns.
 
-        The wrapper of a coroutine function is a coroutine function. If the handler raises, the record is not marked.
-        Nor is a job that it puts back or gives up. If a plain handler returns an awaitable, its work is not done yet,
-        and DeduplicationError is raised.
+        The wrapper of a coroutine function is a coroutine function. It waits for the records that the handler has
+        sent, and raises their failure. Then, or if the handler raises, the record is not marked. Nor is a job that it
+        puts back or gives up. If a plain handler returns an awaitable, its work is not done yet, and DeduplicationError
+        is raised.
         """
         check_runs("the handler", handler, is_awaited=True)
         if is_asynchronous(handler):
@@ -173,7 +204,9 @@ class Deduplicator:
         with self._marks.transaction(mark, functools.partial(_is_done, record)) as connection:
             if connection is None:
                 self._count_duplicate()
-            yield connection
+            with outputs.collecting() as sent:
+                yield connection
+            wait_until_stored(sent)
         if connection is None:
             self._warn_if_inherited(record, mark)
 
@@ -184,12 +217,13 @@ class Deduplicator:
         try:
             if self._is_duplicate(record, mark):
                 return None
-            result = handler(record)
+            with outputs.collecting() as sent:
+                result = handler(record)
             if inspect.isawaitable(result):
                 raise DeduplicationError("the handler returned an awaitable: wrap the coroutine function itself")
             check_has_run("the handler", result, handler)
             if _is_done(record):
-                self._marks.put(mark)
+                self._mark_when_stored(mark, sent)
             return result
         finally:
             self._release(mark)
@@ -201,9 +235,11 @@ class Deduplicator:
         try:
             if await self._look_up(record, mark):
                 return None
-            result = await run_returned(await handler(record), handler)
+            with outputs.collecting() as sent:
+                result = await run_returned(await handler(record), handler)
             if _is_done(record):
-                await _to_the_end(spawn(asyncio.to_thread(self._marks.put, mark)))
+                await await_stored(sent)
+                await _to_the_end(spawn(asyncio.to_thread(self._marks.put, mark, has_outputs=bool(sent))))
             return result
         finally:
             self._release(mark)
@@ -238,6 +274,8 @@ class Deduplicator:
         return is_marked
 
     def _is_marked(self, record: Record, mark: Mark) -> bool:
+        if (mark.owner, mark.ids[0]) in self._marking:
+            return True
         if is_marked := self._marks.has(mark):
             self._warn_if_inherited(record, mark)
         return is_marked
@@ -260,7 +298,10 @@ class Deduplicator:
     def _mark_of(self, record: Record) -> Mark:
         if not isinstance(record, Record):
             raise DeduplicationError(f"{type(record).__name__} is not a Record: parse in the handler, not before it")
-        return Mark(self._ids(record), None if self._scope else _reader_of(record))
+        reader = _reader_of(record)
+        topic = topic_id_of(reader, record.topic) if self._topic_id is None else self._topic_id(record.topic)
+        first = topic.lineage.ancestors[0].topic_id if isinstance(topic, ContinuedTopicId) else topic
+        return Mark(self._ids(record), None if self._scope else reader, topic and first and first + topic)
 
     def _ids(self, record: Record) -> tuple[bytes, ...]:
         """Return the ids for the mark. Two records that count as different have none in common."""
@@ -290,6 +331,14 @@ def _reader_of(record: Record) -> str:
         return f"group {record.group}"
     lease = _lease_of(record)
     return "" if lease is None else f"queue {lease.queue}"
+
+
+def _sent_since_look_up() -> list[outputs.Outputs]:
+    """Return the caller's latest outputs for each topic. A producer's close has raised its failures already."""
+    if (sender := outputs.current.get()) is None:
+        return []
+    recent = (one for one in list(sender.latest.values()) if one is sender.call or one.number > sender.looked_up_at)
+    return [one for one in recent if one.producer.holds_commits and not one.producer.is_closed]
 
 
 def _is_done(record: Record) -> bool:

@@ -9,6 +9,9 @@ A record that a restore or a mirror has copied also has *former* ids, oldest fir
 through. It is marked if any of its ids is. Its row has its present id,
 and its first one, by which other copies of the record are recognized.
 
+The mark of a handler that has sent records names its *origin*, the topic in which it was made. It does not count in a
+restored or promoted copy of that topic, since those records may be lost.
+
 A mark with an *owner* counts only for that owner. One without counts for all: versions up to 0.21 write no others. They
 may share the file during a deploy, so they must find each mark, and a record's first mark has its plain id. As ids are
 unique, the marks of further owners have the owner in their id, and are found by `first_id`.
@@ -42,12 +45,17 @@ _ADDED_COLUMNS = {
         "CREATE INDEX penstock_done_by_first_id ON penstock_done (first_id) WHERE first_id IS NOT NULL",
     ),
     "owner": ("ALTER TABLE penstock_done ADD COLUMN owner TEXT",),
+    "origin": ("ALTER TABLE penstock_done ADD COLUMN origin BLOB",),
 }
-_MARKED = """
-SELECT 1 FROM penstock_done WHERE (id = :id OR id = :owned_id OR first_id = :id) AND (owner IS NULL OR owner = :owner)
+_OF_OWNER = "(owner IS NULL OR owner = :owner)"
+_OUTDATED = "coalesce(origin != :origin AND substr(origin, 1, 16) = substr(:origin, 1, 16), FALSE)"
+_ITSELF = "id IN (:id, :owned_id)"
+_MARKED = f"SELECT 1 FROM penstock_done WHERE ({_ITSELF} OR first_id = :id) AND {_OF_OWNER} AND NOT {_OUTDATED}"  # noqa: S608 - constants
+_MARKED_ITSELF = f"SELECT 1 FROM penstock_done WHERE {_ITSELF} AND {_OF_OWNER}"  # noqa: S608 - constants
+_DELETE_OUTDATED = f"DELETE FROM penstock_done WHERE {_ITSELF} AND {_OF_OWNER} AND {_OUTDATED}"  # noqa: S608 - constants
+_INSERT = """
+INSERT INTO penstock_done (id, first_id, owner, done_ms, origin) VALUES (?, ?, ?, ?, ?) ON CONFLICT DO NOTHING
 """
-_MARKED_ITSELF = "SELECT 1 FROM penstock_done WHERE id IN (:id, :owned_id) AND (owner IS NULL OR owner = :owner)"
-_INSERT = "INSERT INTO penstock_done (id, first_id, owner, done_ms) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
 _TOO_OLD = "SELECT number FROM penstock_done WHERE done_ms < ? ORDER BY done_ms LIMIT ?"
 _TOO_MANY = "SELECT number FROM penstock_done WHERE number <= (SELECT max(number) FROM penstock_done) - ? LIMIT ?"
 
@@ -69,6 +77,8 @@ class Mark(NamedTuple):
     ids: tuple[bytes, ...]
     """The id of the record, and then its former ids. None begins with "o"."""
     owner: str | None
+    origin: bytes | None = None
+    """The id of the first ancestor of the record's topic, and then the id of that topic. None if unknown."""
 
 
 class DeduplicationStore:
@@ -126,12 +136,12 @@ class DeduplicationStore:
     def has_own(self, mark: Mark) -> bool:
         """Return whether such a mark was made under the present id, and not in another copy of the record."""
         with self._held(), self._wrapping_errors():
-            return self._finds(_MARKED_ITSELF, mark.ids[0], mark.owner)
+            return self._finds(_MARKED_ITSELF, mark.ids[0], mark)
 
-    def put(self, mark: Mark) -> None:
-        """Store a mark. Return when it is durable."""
+    def put(self, mark: Mark, *, has_outputs: bool = False) -> None:
+        """Store a mark, with its origin if its handler `has_outputs`. Return when it is durable."""
         with self._held(), self._wrapping_errors(), self._written():
-            self._insert(mark)
+            self._insert(mark, mark.origin if has_outputs else None)
 
     @contextmanager
     def transaction(self, mark: Mark, is_done: Callable[[], bool]) -> Iterator[sqlite3.Connection | None]:
@@ -157,7 +167,7 @@ class DeduplicationStore:
                 self._connection.set_authorizer(None)
             with self._wrapping_errors():
                 if is_done():
-                    self._insert(mark)
+                    self._insert(mark)  # without its origin: the block's effect on the database outlives any restore
                 else:
                     self._connection.execute("ROLLBACK")
                     self._connection.execute("BEGIN")  # an empty one, for `_written` to commit
@@ -168,18 +178,20 @@ class DeduplicationStore:
             self._connection.close()
 
     def _has(self, mark: Mark) -> bool:
-        return any(self._finds(_MARKED, one, mark.owner) for one in mark.ids)
+        return any(self._finds(_MARKED, one, mark) for one in mark.ids)
 
-    def _finds(self, query: str, identity: bytes, owner: str | None) -> bool:
-        parameters = {"id": identity, "owned_id": _owned_id(identity, owner), "owner": owner}
+    def _finds(self, query: str, identity: bytes, mark: Mark) -> bool:
+        owned_id = _owned_id(identity, mark.owner)
+        parameters = {"id": identity, "owned_id": owned_id, "owner": mark.owner, "origin": mark.origin}
         return bool(self._connection.execute(query, parameters).fetchall())
 
-    def _insert(self, mark: Mark) -> None:
+    def _insert(self, mark: Mark, origin: bytes | None = None) -> None:
         (identity, *former), owner, now_ms = mark.ids, mark.owner, self._clock.wall_ms()
         first_id = former[0] if former else None
-        is_first = self._connection.execute(_INSERT, (identity, first_id, owner, now_ms)).rowcount > 0
-        if not is_first and not self._finds(_MARKED_ITSELF, identity, owner):
-            self._connection.execute(_INSERT, (_owned_id(identity, owner), first_id or identity, owner, now_ms))
+        self._finds(_DELETE_OUTDATED, identity, mark)
+        is_first = self._connection.execute(_INSERT, (identity, first_id, owner, now_ms, origin)).rowcount > 0
+        if not is_first and not self._finds(_MARKED_ITSELF, identity, mark):
+            self._connection.execute(_INSERT, (_owned_id(identity, owner), first_id or identity, owner, now_ms, origin))
         if self._puts % PURGE_EVERY == 0:
             self._purge(now_ms)
         self._puts += 1

@@ -10,12 +10,13 @@ import threading
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from penstock.client import DeduplicationError, Deduplicator, InvalidRequestError, Record, by_header
+from penstock.client import DeduplicationError, Deduplicator, InvalidRequestError, Producer, Record, by_header
 from penstock.client.clock import SystemClock
+from penstock.client.consumer import read_topics
 from penstock.client.consumer.group_records import record_class_of
 from penstock.client.consumer.marks import PURGE_EVERY
 from penstock.client.consumer.queue.jobs import Job, Lease
@@ -115,6 +116,28 @@ def test_a_mark_from_a_related_topic_is_reported_once_for_each_topic(
             meet(one)
     assert [text.partition(" is ")[0] for text in caplog.messages] == ["copy-0 offset 0", "twin-0 offset 2"]
     assert "new `scope`" in caplog.text
+
+
+@pytest.mark.parametrize("has_topic_id", [False, True])
+@pytest.mark.parametrize("key", [None, by_header("id")])
+async def test_after_each_restore_a_handler_that_has_sent_runs_again_and_one_that_has_not_does_not(
+    cluster, path, monkeypatch, has_topic_id, key
+):
+    async def handle(one):
+        handled.append(one.offset)
+        if one.offset == 0:
+            await producer.send("invoices", b"")
+
+    cluster.create("invoices")
+    first, lineage = b"1" * 16, NO_LINEAGE.continued(b"1" * 16, [2])
+    ids, handled = {"orders": first}, []
+    monkeypatch.setitem(read_topics.readers, "", consumer := Mock(topic_id=ids.get))
+    with Deduplicator(path, key=key, topic_id=consumer.topic_id if has_topic_id and not key else None) as once:
+        async with Producer(cluster.bootstrap()) as producer:
+            for ids["orders"] in first, id_with_lineage(b"2" * 16, lineage), id_with_lineage(b"3" * 16, lineage):
+                for offset in 0, 1, 0, 1:
+                    await once.wrap(handle)(record(offset, headers=(("id", b"%d" % offset),)))
+    assert handled == [0, 1, 0, 0]
 
 
 def test_a_mark_survives_a_crash(path: Path) -> None:
