@@ -184,4 +184,5 @@ class Sender(Process):
             request_timeout_ms=group.request_timeout_ms,
             credentials=self.access.credentials,
             address_map=self.access.address_map,
+            holds_commits=False,  # the members of groups in this process stand for other programs
         )

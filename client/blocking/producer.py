@@ -33,7 +33,7 @@ from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State
 from penstock.client.producer.losses import warn
 from penstock.client.producer.options import Acks, CompressionName, OnBatch
 from penstock.client.producer.output_watcher import blocking_own_loop
-from penstock.client.producer.outputs import outputs_here
+from penstock.client.producer.senders import outputs_here
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
 from penstock.client.records import Delivery, K, NewRecord, V
 from penstock.client.schemas.schema import SchemaArgument

@@ -29,7 +29,7 @@ from penstock.client.producer import record_sender
 from penstock.client.producer.deliveries import FutureSetter, NoLingerCallback
 from penstock.client.producer.futures import FailedFuture
 from penstock.client.producer.options import OnDelivery
-from penstock.client.producer.outputs import Outputs, numbers, outputs_here, sender_here
+from penstock.client.producer.outputs import Outputs, numbers
 from penstock.client.producer.record_sender import send_traced
 from penstock.client.producer.record_types import (
     DEFERRING,
@@ -38,6 +38,7 @@ from penstock.client.producer.record_types import (
     never_runs,
     refusal_of,
 )
+from penstock.client.producer.senders import outputs_here, sender_here
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tasks import let_loop_run, spawn_now

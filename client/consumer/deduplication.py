@@ -34,7 +34,7 @@ from penstock.client.consumer.output_results import await_results, await_stored,
 from penstock.client.consumer.processing.calls import is_asynchronous, run_returned
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.consumer.read_topics import topic_id_of
-from penstock.client.producer import outputs
+from penstock.client.producer import outputs, senders
 from penstock.client.records import Record
 from penstock.client.tasks import spawn
 from penstock.protocol.lineage import ContinuedTopicId
@@ -136,7 +136,7 @@ class Deduplicator:
 
     def seen(self, record: Record) -> bool:
         """Return whether the record is marked as done."""
-        if (sender := outputs.current.get()) is not None:
+        if (sender := senders.current.get()) is not None:
             sender.looked_up_at = outputs.seal()
         return self._is_marked(record, self._mark_of(record))
 
@@ -204,7 +204,7 @@ class Deduplicator:
         with self._marks.transaction(mark, functools.partial(_is_done, record)) as connection:
             if connection is None:
                 self._count_duplicate()
-            with outputs.collecting() as sent:
+            with senders.collecting() as sent:
                 yield connection
             wait_until_stored(sent)
         if connection is None:
@@ -217,7 +217,7 @@ class Deduplicator:
         try:
             if self._is_duplicate(record, mark):
                 return None
-            with outputs.collecting() as sent:
+            with senders.collecting() as sent:
                 result = handler(record)
             if inspect.isawaitable(result):
                 raise DeduplicationError("the handler returned an awaitable: wrap the coroutine function itself")
@@ -235,7 +235,7 @@ class Deduplicator:
         try:
             if await self._look_up(record, mark):
                 return None
-            with outputs.collecting() as sent:
+            with senders.collecting() as sent:
                 result = await run_returned(await handler(record), handler)
             if _is_done(record):
                 await await_stored(sent)
@@ -335,7 +335,7 @@ def _reader_of(record: Record) -> str:
 
 def _sent_since_look_up() -> list[outputs.Outputs]:
     """Return the caller's latest outputs for each topic. A producer's close has raised its failures already."""
-    if (sender := outputs.current.get()) is None:
+    if (sender := senders.current.get()) is None:
         return []
     recent = (one for one in list(sender.latest.values()) if one is sender.call or one.number > sender.looked_up_at)
     return [one for one in recent if one.producer.holds_commits and not one.producer.is_closed]

@@ -19,7 +19,7 @@ from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.consumer.group.reader import ConsumerGroupReader
 from penstock.client.errors import InvalidRequestError, LogDamagedError, UndecodableRecordError
-from penstock.client.producer.outputs import work_for
+from penstock.client.producer.senders import work_for
 from penstock.client.records import Record, TopicPartition
 from penstock.protocol.reasons import Reason
 

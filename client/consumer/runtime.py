@@ -36,7 +36,7 @@ from penstock.client.network.catalog import CachedTopicMetadata
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.list_offsets import ISOLATIONS, ask_leaders, find_ends, find_places, readable_end
 from penstock.client.network.session import ClientSession
-from penstock.client.producer import outputs
+from penstock.client.producer import senders
 from penstock.client.records import CommitPoint, Isolation, Position, TopicPartition
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer
 from penstock.client.tasks import end_tasks, spawn
@@ -235,17 +235,17 @@ class ConsumerRuntime:
     def note_poll(self) -> None:
         """Note that the calling task or thread polls, so that what it sends is an output of this consumer's inputs."""
         if self.group is not None:
-            outputs.work_for(self.group.outputs)
+            senders.work_for(self.group.outputs)
         elif self.queue is not None:
             if not self._is_working:
                 self.note_work()
-            outputs.work_for(self.queue.outputs)
+            senders.work_for(self.queue.outputs)
 
     def note_work(self) -> None:
         """Let the jobs of a queue wait for the sends of all tasks and threads that may work on them."""
         if self.queue is not None and self.dependencies.watches_exit and not self._is_working:
             self._is_working = True
-            outputs.opened(self.queue.outputs)
+            senders.opened(self.queue.outputs)
 
     def check_no_queue(self, what: str) -> None:
         """Refuse the operation `what` for a queue's worker, with InvalidRequestError. Raises ClientClosedError too."""

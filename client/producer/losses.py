@@ -15,7 +15,8 @@ from contextvars import copy_context
 from penstock.client import log_relay
 from penstock.client.errors import is_unknown
 from penstock.client.producer.futures import FailedFuture, is_asked, is_dropped, silence
-from penstock.client.producer.outputs import Outputs, ProducerHandle, SeenErrors, Sender, numbers
+from penstock.client.producer.outputs import Outputs, ProducerHandle, SeenErrors, numbers
+from penstock.client.producer.senders import Sender
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.wording import counted
 

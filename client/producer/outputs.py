@@ -1,15 +1,7 @@
-"""Knows who has sent each record, so that an input is done only when its outputs are stored (ADR 51).
+"""What was sent for an input, which is done only when that is stored (ADR 51).
 
-A *sender* is a task, a thread, or one call of a handler. A ContextVar holds it, so the tasks that it starts descend
-from it. `Outputs` stands for records that one sender has sent to one topic. It counts those without a result, and keeps
-their failures. Whose commits and settlements wait for them:
-
-| the sender | who waits |
-| --- | --- |
-| a handler of process() | its record or job |
-| has polled consumers, or descends from one that has | the groups among them, and the jobs that it settles |
-| any other | each group of the process, and the jobs that it settles. For a thread of a pool, all running jobs |
-| is in a log handler, or its producer has `holds_commits=False` | nobody |
+`Outputs` stands for records that one sender has sent to one topic. It counts those without a result, and keeps their
+failures. The module `senders` says who waits for them.
 
 Outputs are numbered as they begin. To *seal* is to end all that have begun, so that later records get higher numbers.
 
@@ -18,27 +10,16 @@ what it stands for, with no call in between.
 """
 
 import asyncio
-import copy
-import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from functools import cached_property
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Sequence
 from types import NoneType
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from penstock.client import log_relay
-from penstock.client.network import forks
 from penstock.client.producer.futures import FailedFuture, is_asked, is_dropped
-from penstock.client.tasks import call_soon_on, is_called_by
+from penstock.client.tasks import call_soon_on
 from penstock.protocol.errors import PenstockError
 
-MAX_ANCESTORS = 8
-"""How many of the senders that it descends from a sender remembers. Tasks may start each other for ever."""
-POOL = object()
-"""The ancestor of all threads of pools. Nothing shows for whom they work."""
-_running_loop = asyncio._get_running_loop  # noqa: SLF001 - asyncio exports it; None is no error here
+if TYPE_CHECKING:
+    from penstock.client.producer.senders import Sender
 
 
 class _Numbers:
@@ -116,7 +97,7 @@ class Outputs:
 
     readers: tuple[Reader, ...] = ()
     failed_after = 0
-    """The number of the last Outputs that had begun at the latest such failure."""
+    """The number of the last Outputs that had begun when `failure`, or a later one, came."""
     unseen: PenstockError | None = None
     """The first failure that the program has not seen, and has no future for, or one that it has ignored for long."""
     futures: Sequence[FailedFuture] = ()
@@ -240,254 +221,3 @@ class SeenErrors:
     @staticmethod
     def _key(failed: FailedFuture, outputs: Outputs) -> tuple[object, ...]:
         return failed.error.message, *outputs.sender.lineage[-1:]
-
-
-class Sender:
-    """A task or a thread that sends, and the consumers that it works for."""
-
-    task: Callable[[], object] = NoneType
-    """Returns its task, or None for a thread."""
-    is_shared = False
-    """All tasks and threads that have its context are this sender."""
-    call: "HandlerCall | None" = None
-    """The call of a handler that it is."""
-    input: Any = None
-    """What the handler works on that it is, or that it descends from."""
-    lineage: tuple[object, ...] = ()
-    """The identities of the senders that it descends from, and then its own."""
-    readers: tuple[Reader, ...] = ()
-    """The consumers that it, or a sender that it descends from, has polled."""
-    lists: tuple[list[Outputs], ...] = ()
-    """Each of them gets all of its outputs."""
-    latest: dict[str, Outputs]
-    """Its latest outputs, by topic."""
-    looked_up_at = 0
-    """The number of the last outputs before it has last asked a Deduplicator for a record."""
-
-    @property
-    def identity(self) -> object:
-        """What stays the same when the task or thread polls a further consumer."""
-        return self.lineage[-1]
-
-    def outputs_for(self, producer: ProducerHandle, topic: str) -> Outputs:
-        """Return the outputs to which its next record belongs. If they begin with it, tell those who must wait."""
-        outputs = self.latest.get(topic)
-        if outputs is not None and outputs.number > numbers.sealed and outputs.producer is producer:
-            return outputs
-        outputs = Outputs(self, producer, topic)
-        readers = self._readers_for(producer) if self.readers or self.call is None else ()
-        if producer.holds_commits and (readers or self.lists):
-            if topic not in producer.output_topics:
-                if log_relay.is_in_handler():
-                    outputs.number = 0  # so it counts as sealed, and the next record is examined too
-                    return outputs
-                producer.output_topics.add(topic)
-            for sent in self.lists:
-                sent.append(outputs)
-            if readers:
-                outputs.readers = readers
-                outputs.enlist()
-        self.latest[topic] = outputs
-        return outputs
-
-    def _readers_for(self, producer: ProducerHandle) -> tuple[Reader, ...]:
-        if self.readers == (*_readers,):  # the usual case
-            return self.readers
-        own = [one for one in self.readers if one.is_open]
-        others = () if producer.is_alone else _readers
-        return *own, *(one for one in others if one not in own and not (own and one.is_group) and one.is_open)
-
-    def works_for(self, other: "Sender") -> bool:
-        """Return whether the other's records may be outputs of this sender's inputs."""
-        readers = [one for one in other.readers if one.is_open]
-        return any(one in self.readers for one in readers) or not (readers or other.call)
-
-    def checks_its_own(self, outputs: Outputs) -> bool:
-        """Return whether a thread has gone on to other work since these outputs failed, and checks that by itself.
-
-        A server's thread takes one request after the other, and nothing shows where one ends. But a request that keeps
-        the future of its record, for another topic, relies on no flush to hear of failures.
-        """
-        newest = max(self.latest.values(), key=attrgetter("number"), default=outputs)
-        is_other_work = newest.number > outputs.failed_after and newest.topic != outputs.topic
-        return is_other_work and self.task is NoneType and not self.readers and newest.last_future() is not None
-
-    def changed(self) -> "Sender":
-        """Return a copy with the same identity. The tasks that it has started so far keep the original."""
-        changed = copy.copy(self)
-        changed.latest = dict(self.latest)
-        seal()
-        return changed
-
-
-class HandlerCall(Sender, Outputs):
-    """One call of a handler of process(), with the tasks that it starts.
-
-    Most send to one topic or to none, and their cost counts. So the call is its own first outputs.
-    """
-
-    task = object
-    number = 0
-
-    def __init__(self, input: Any) -> None:  # noqa: A002 - the field's word
-        self.input = input
-        self.is_shared = True
-        """It is False once the handler has ended. The tasks that it has left behind are senders of their own then."""
-        self.producer = _NO_PRODUCER
-        self.topic = ""
-        self.pending = 0
-        self.watchers = ()
-        self.failure = None
-        self.further: list[Outputs] | None = None
-        """Its other outputs."""
-
-    @property
-    def sender(self) -> Sender:  # type: ignore[override]  # an attribute would make a cycle
-        """See Outputs."""
-        return self
-
-    @property
-    def call(self) -> "HandlerCall":  # type: ignore[override]  # as above
-        """See Sender."""
-        return self
-
-    @property
-    def lineage(self) -> tuple[object, ...]:  # type: ignore[override]  # as above
-        """See Sender."""
-        return (self,)
-
-    @property
-    def latest(self) -> dict[str, Outputs]:  # type: ignore[override]  # as above
-        """See Sender."""
-        return {one.topic: one for one in self.outputs} | self._others.latest
-
-    @property
-    def outputs(self) -> list[Outputs]:
-        """All of its outputs so far."""
-        return [*(() if self.producer is _NO_PRODUCER else (self,)), *(self.further or ())]
-
-    @cached_property
-    def _others(self) -> Sender:
-        """The sender of all but its first outputs."""
-        others, self.further = Sender(), []
-        others.is_shared, others.call, others.input, others.lineage = True, self, self.input, (self,)
-        others.lists, others.latest = (self.further,), {}
-        return others
-
-    def outputs_for(self, producer: ProducerHandle, topic: str) -> Outputs:
-        """See Sender."""
-        if self.producer is producer and self.topic == topic:
-            return self
-        return self._others.outputs_for(producer, topic)
-
-    def changed(self) -> Sender:
-        """See Sender."""
-        return self._others.changed()
-
-
-_NO_PRODUCER = ProducerHandle()
-current: ContextVar[Sender | None] = ContextVar("sender", default=None)
-_readers: list[Reader] = []
-forks.in_child(_readers.clear)
-
-
-def input_of_caller() -> object:
-    """Return what the handler works on that calls this, itself or through something that has inherited its context."""
-    sender = current.get()
-    return None if sender is None else sender.input
-
-
-def sender_here() -> Sender:
-    """Return the sender that the caller is."""
-    sender, loop = current.get(), _running_loop()
-    task = None if loop is None else asyncio.current_task(loop)
-    if sender is None or not (sender.is_shared or sender.task() is task):
-        current.set(sender := _new_sender(sender, task))
-    return sender
-
-
-def outputs_here(producer: ProducerHandle, topic: str) -> Outputs:
-    """Return the outputs to which the caller's next record belongs."""
-    sender = current.get()
-    if type(sender) is HandlerCall and sender.producer is _NO_PRODUCER and sender.is_shared:  # noqa: SIM102 - two cases
-        if topic in producer.output_topics:
-            sender.producer, sender.topic = producer, topic
-            return sender
-    if sender is None or not (
-        sender.is_shared or sender.task() is ((loop := _running_loop()) and asyncio.current_task(loop))
-    ):  # as in `sender_here`, without the cost of its call
-        sender = sender_here()
-    return sender.outputs_for(producer, topic)
-
-
-def _new_sender(parent: Sender | None, task: "asyncio.Task[object] | None") -> Sender:
-    sender = Sender()
-    sender.latest = {}
-    ancestors: tuple[object, ...] = ()
-    if parent is not None:
-        sender.input = parent.input
-    if parent is not None and parent.call is None:
-        sender.readers, sender.lists, ancestors = parent.readers, parent.lists, parent.lineage
-    if task is None:
-        is_pool = parent is None and (is_called_by("concurrent.futures") or is_called_by("multiprocessing.pool"))
-        sender.lineage = (POOL, object()) if is_pool else (*ancestors[-MAX_ANCESTORS:], object())
-        return sender
-    if any(not one.is_group for one in (*sender.readers, *_readers)):
-        ancestors += tuple(one for one in _awaiting(task) if one not in ancestors)
-    sender.task = _identity_of(task)
-    sender.lineage = (*ancestors[-MAX_ANCESTORS:], sender.task)
-    return sender
-
-
-def _awaiting(task: "asyncio.Task[object]") -> list[object]:
-    """Return the identities of the tasks that wait for this one. They may settle a job without having sent anything."""
-    found: list[object] = []
-    with suppress(RecursionError):
-        graph = asyncio.capture_call_graph(task, limit=0)
-        while graph is not None and graph.awaited_by:
-            graph = graph.awaited_by[0]
-            found.insert(0, _identity_of(graph.future))
-    return found
-
-
-def _identity_of(task: object) -> Callable[[], object]:
-    identity = weakref.ref(task)  # there is only one such reference to a task
-    hash(identity)  # so that it is still hashable when the task is gone
-    return identity
-
-
-def opened(reader: Reader) -> None:
-    """Let a reader hear of the outputs of all senders from now on, until it is no longer open."""
-    for one in [one for one in _readers if not one.is_open]:
-        closed(one)
-    _readers.append(reader)
-    seal()
-
-
-def closed(reader: Reader) -> None:
-    """Forget a reader."""
-    if reader in _readers:
-        _readers.remove(reader)
-
-
-def work_for(reader: Reader) -> None:
-    """Note that the caller polls this reader. What it sends from now on may be an output of that reader's inputs."""
-    if (sender := current.get()) is None or reader not in sender.readers:
-        sender = sender_here().changed()
-        sender.readers = (*(one for one in sender.readers if one.is_open), reader)
-        current.set(sender)
-
-
-@contextmanager
-def collecting() -> Iterator[list[Outputs]]:
-    """Yield a list that gets the outputs of the block, and of the tasks that it starts."""
-    outer = sender_here()
-    inner = outer.changed()
-    inner.is_shared, inner.lists = True, (*inner.lists, [])
-    current.set(inner)
-    try:
-        yield inner.lists[-1]
-    finally:
-        inner.is_shared, inner.lists = False, outer.lists
-        current.set(outer)
-        seal()

@@ -6,7 +6,7 @@ topic. ProducerLifecycle ends all of them. One timer serves linger, retries and 
 records are sent only within transactions.
 
 Each record gets exactly one result, from the RecordLedger. Its future, its callback or the batch callback gets it. A
-failure that none of them got, or only a future that the program has dropped, goes to the record's sender: see `outputs`
+failure that none of them got, or only a future that the program has dropped, goes to the record's sender: see `senders`
 and `losses`.
 """
 
@@ -28,9 +28,10 @@ from penstock.client.producer.accumulator import AccumulatorLimits, RecordAccumu
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.lifecycle import Closing, ProducerLifecycle, State, closed_error
 from penstock.client.producer.options import DELIVERY_TIMEOUT_MS, Acks, CompressionName, OnBatch, ProducerConfig
-from penstock.client.producer.outputs import ProducerHandle, sender_here
+from penstock.client.producer.outputs import ProducerHandle
 from penstock.client.producer.record_sender import RecordSender
 from penstock.client.producer.record_types import add_records, check_record, check_request_id
+from penstock.client.producer.senders import sender_here
 from penstock.client.producer.transaction import ProducerTransactionDependencies, Transaction
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.producer.transaction_offsets import TransactionalConsumer

@@ -24,16 +24,7 @@ from penstock.client.producer.futures import ClientCallback
 from penstock.client.producer.held_records import Held
 from penstock.client.producer.ledger import begin_run
 from penstock.client.producer.options import OnDelivery
-from penstock.client.producer.outputs import (
-    Outputs,
-    ProducerHandle,
-    Sender,
-    current,
-    numbers,
-    outputs_here,
-    seal,
-    sender_here,
-)
+from penstock.client.producer.outputs import Outputs, ProducerHandle, numbers, seal
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import (
     DEFERRING,
@@ -44,6 +35,7 @@ from penstock.client.producer.record_types import (
     never_runs,
     wrong_type,
 )
+from penstock.client.producer.senders import Sender, current, outputs_here, sender_here
 from penstock.client.records import Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer

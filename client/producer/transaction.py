@@ -15,8 +15,8 @@ from penstock.client.errors import ClientClosedError, TransactionAbortedError
 from penstock.client.producer.accumulator import RecordAccumulator
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.losses import warn
-from penstock.client.producer.outputs import Sender
 from penstock.client.producer.record_sender import RecordSender
+from penstock.client.producer.senders import Sender
 from penstock.client.producer.transaction_manager import OngoingTransaction, TransactionManager
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer, TransactionOffsets
 from penstock.client.producer.transaction_outcomes import after_failure

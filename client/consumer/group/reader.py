@@ -45,7 +45,7 @@ from penstock.client.errors import ClientClosedError, InvalidRequestError
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.heartbeat_thread import HeartbeatSnapshot, HeartbeatThread
 from penstock.client.network.session import ClientSession
-from penstock.client.producer import outputs
+from penstock.client.producer import outputs, senders
 from penstock.client.producer.output_watcher import is_output_failure
 from penstock.client.records import CommitPoint, CommittedOffset, TopicPartition
 from penstock.client.tasks import end_tasks, spawn
@@ -127,7 +127,7 @@ class ConsumerGroupReader:
         """Whether closing has made its commit. A regular one behind it would race with leaving."""
         session.connections.cluster.on_gone.append(self._start_afresh)
         if dependencies.watches_exit:  # else the process is not the program's alone
-            outputs.opened(self.outputs)
+            senders.opened(self.outputs)
 
     def start(self) -> None:
         """Begin to join."""
@@ -186,7 +186,7 @@ class ConsumerGroupReader:
                         await self._stream.idle()
         finally:
             self.outputs.is_closed = True
-            outputs.closed(self.outputs)
+            senders.closed(self.outputs)
             self._session.restarts.close()
             await end_tasks(self._tasks)
             self._commits.close(ClientClosedError(Reason.NOT_SERVING, "the consumer was closed"))

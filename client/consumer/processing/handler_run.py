@@ -48,7 +48,7 @@ from penstock.client.consumer.processing.core import NEVER_MS, ProcessingCounter
 from penstock.client.consumer.processing.options import CLEANUP_MS, ProcessConfig
 from penstock.client.consumer.processing.permit import ThreadPermit
 from penstock.client.consumer.processing.policies import HandlerError
-from penstock.client.producer.outputs import HandlerCall
+from penstock.client.producer.senders import HandlerCall
 from penstock.client.records import Record
 from penstock.client.tasks import cancelled_afterwards, end_tasks, one_turn, spawn
 from penstock.protocol.errors import PenstockError

@@ -50,7 +50,7 @@ from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, NEVER_MS, 
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.consumer.queue.reader import QueueReader
-from penstock.client.producer import outputs
+from penstock.client.producer import senders
 from penstock.client.producer.output_watcher import LAST_WAIT_MS
 from penstock.client.producer.outputs import numbers
 from penstock.protocol import limits
@@ -217,7 +217,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _enter(self, attempt: _JobAttempt) -> bool:
         """Refuse while a handler for an earlier delivery of the job still runs in this process."""
         job = attempt.record
-        outputs.current.set(attempt.call)
+        senders.current.set(attempt.call)
         # A job's first four fields are its topic, partition, offset and timestamp.
         job_key = (self._reader.config.queue, job[:4])
         if _in_handlers.setdefault(job_key, attempt) is not attempt:
@@ -453,7 +453,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
 
 def current_job() -> Job:
     """See Consumer.current_job."""
-    job = outputs.input_of_caller()
+    job = senders.input_of_caller()
     if not isinstance(job, Job):
         raise invalid("there is no current job: only `parse` and the handler of a queue's process() have one")
     return job
@@ -471,7 +471,7 @@ def _exit_caused_by(job: Job) -> SystemExit | None:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     for frame in frames:
         if isinstance(step := frame.f_locals.get("self"), asyncio.Handle):
-            return error if getattr(step.get_context().get(outputs.current), "input", None) is job else None
+            return error if getattr(step.get_context().get(senders.current), "input", None) is job else None
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 

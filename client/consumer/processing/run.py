@@ -35,9 +35,9 @@ from penstock.client.consumer.processing.options import ProcessConfig
 from penstock.client.consumer.processing.policies import RetryDecision
 from penstock.client.consumer.processing.stops import is_in_signal_handler
 from penstock.client.errors import CommitFailedError
-from penstock.client.producer import outputs
+from penstock.client.producer import outputs, senders
 from penstock.client.producer.output_watcher import LAST_WAIT_MS, OutputWatcher, is_awaited
-from penstock.client.producer.outputs import HandlerCall
+from penstock.client.producer.senders import HandlerCall
 from penstock.client.records import CommitPoint, Record, TopicPartition
 from penstock.protocol.errors import PenstockError
 
@@ -245,7 +245,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             self._wake(1 if self._calls.is_async else WAKE_AT_ONCE)
 
     def _enter(self, attempt: _RecordAttempt) -> bool:
-        outputs.current.set(attempt.call)
+        senders.current.set(attempt.call)
         return True
 
     def _on_idle(self) -> float | None:
@@ -499,7 +499,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
 
 def work_of_caller() -> InFlightRecord | None:
     """Return the record whose handler calls this, itself or through something that has inherited its context."""
-    work = outputs.input_of_caller()
+    work = senders.input_of_caller()
     return work if isinstance(work, InFlightRecord) and not is_in_signal_handler() else None
 
 

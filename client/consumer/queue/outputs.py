@@ -17,9 +17,10 @@ from operator import attrgetter
 from typing import Protocol
 
 from penstock.client.consumer.queue.jobs import Job
-from penstock.client.producer import outputs
+from penstock.client.producer import outputs, senders
 from penstock.client.producer.output_watcher import OutputWatcher, is_awaited
-from penstock.client.producer.outputs import POOL, HandlerCall, OutputFailure, Outputs, unseen_failures
+from penstock.client.producer.outputs import OutputFailure, Outputs, unseen_failures
+from penstock.client.producer.senders import POOL, HandlerCall
 from penstock.client.tasks import call_soon_on
 
 SWEEP_S = 1.0
@@ -37,7 +38,7 @@ number of the last such outputs."""
 
 def sent_by_caller() -> SentFor:
     """Return what counts for the jobs that the calling task or thread settles now."""
-    sender = outputs.sender_here()
+    sender = senders.sender_here()
     if sender.call is not None:
         return sender.call.outputs, _POOL_ONLY, outputs.seal()
     lineage = sender.lineage
@@ -124,7 +125,7 @@ class JobOutputs:
     def close(self) -> None:
         """Stop waiting, and hear of no further outputs."""
         self._is_closed = True
-        outputs.closed(self)
+        senders.closed(self)
         self.take_all()
 
     def holds_handled(self, call: HandlerCall) -> bool:
@@ -143,11 +144,11 @@ class JobOutputs:
 
         `started` counts the jobs that the program has got, and that are not settled or still wait here.
         """
-        of_handler, senders, last = sent
+        of_handler, identities, last = sent
         if not (of_handler or self._new or self._by_sender):
             return False
         is_only_job = len(jobs) == len(self._new) == started - len(self.waiting) == 1
-        if is_only_job and not of_handler and self._holds_alone(jobs[0], senders[0], last):
+        if is_only_job and not of_handler and self._holds_alone(jobs[0], identities[0], last):
             return True
         jobs = [job for job in jobs if not (job.lease.is_settled or job.lease.receipt in self.waiting)]
         if not jobs:
