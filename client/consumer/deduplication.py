@@ -17,6 +17,8 @@ import logging
 import os
 import struct
 import threading
+import weakref
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, contextmanager
@@ -30,7 +32,13 @@ from penstock.client.clock import Clock, SystemClock
 from penstock.client.consumer.callables import check_has_run, check_runs, no_thread
 from penstock.client.consumer.group_records import GroupRecord
 from penstock.client.consumer.marks import DeduplicationError, DeduplicationRetention, DeduplicationStore, Mark
-from penstock.client.consumer.output_results import await_results, await_stored, need_own_loop, wait_until_stored
+from penstock.client.consumer.output_results import (
+    RecentOutputs,
+    await_results,
+    await_stored,
+    need_own_loop,
+    wait_until_stored,
+)
 from penstock.client.consumer.processing.calls import is_asynchronous, run_returned
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.client.consumer.read_topics import topic_id_of
@@ -46,6 +54,8 @@ MessageId: TypeAlias = Callable[[Record], str | bytes]
 _Claim: TypeAlias = tuple[str | None, bytes]
 """The owner of a mark, and one of its ids."""
 MAX_ID_BYTES = 1024
+MAX_LOOKED_UP = 100_000
+"""How many records may lie between `seen` and `done`. For an older one, all recent outputs of the caller count."""
 DAY_MS = 24 * 60 * 60 * 1000
 _RECORD_ID = struct.Struct(">IqqH")
 _LOG = logging.getLogger("penstock.client")
@@ -115,6 +125,10 @@ class Deduplicator:
         """Ids whose handlers run in this process. The future is done when the handler has ended."""
         self._marking: dict[_Claim, asyncio.Task[None]] = {}
         """Ids that count as marked, and whose marks are written when their outputs are stored."""
+        self._looked_up: OrderedDict[_Claim, int] = OrderedDict()
+        """For the ids that `seen` has not found, the number of the last outputs at that time."""
+        self._outputs = RecentOutputs()
+        weakref.finalize(self, self._outputs.close).atexit = False
         self._duplicates = 0
         self._warned: set[bytes] = set()
         """The ids of the topics in which a mark from a related topic was met."""
@@ -127,6 +141,7 @@ class Deduplicator:
 
     def close(self) -> None:
         """Close the file. The marks stay in it."""
+        self._outputs.close()
         self._marks.close()
 
     @property
@@ -136,9 +151,15 @@ class Deduplicator:
 
     def seen(self, record: Record) -> bool:
         """Return whether the record is marked as done."""
-        if (sender := senders.current.get()) is not None:
-            sender.looked_up_at = outputs.seal()
-        return self._is_marked(record, self._mark_of(record))
+        mark = self._mark_of(record)
+        if self._is_marked(record, mark):
+            return True
+        senders.sender_here()  # the tasks that the caller starts now descend from it
+        with self._lock:
+            self._looked_up[mark.owner, mark.ids[0]] = outputs.seal()
+            if len(self._looked_up) > MAX_LOOKED_UP:
+                self._looked_up.popitem(last=False)
+        return False
 
     def done(self, record: Record) -> None:
         """Mark the record as done, once what the caller has sent since `seen` is stored. Raises the failure of that.
@@ -146,7 +167,10 @@ class Deduplicator:
         Returns when the mark is durable. But it cannot wait for an asyncio producer of the caller's event loop: then
         the mark is written later, unless a record fails.
         """
-        self._mark_when_stored(self._mark_of(record), _sent_since_look_up())
+        mark = self._mark_of(record)
+        with self._lock:
+            after = self._looked_up.pop((mark.owner, mark.ids[0]), 0)
+        self._mark_when_stored(mark, self._outputs.since(after))
 
     def _mark_when_stored(self, mark: Mark, sent: Sequence[outputs.Outputs]) -> None:
         if need_own_loop(sent):
@@ -204,7 +228,7 @@ class Deduplicator:
         with self._marks.transaction(mark, functools.partial(_is_done, record)) as connection:
             if connection is None:
                 self._count_duplicate()
-            with senders.collecting() as sent:
+            with self._outputs.collecting() as sent:
                 yield connection
             wait_until_stored(sent)
         if connection is None:
@@ -217,7 +241,7 @@ class Deduplicator:
         try:
             if self._is_duplicate(record, mark):
                 return None
-            with senders.collecting() as sent:
+            with self._outputs.collecting() as sent:
                 result = handler(record)
             if inspect.isawaitable(result):
                 raise DeduplicationError("the handler returned an awaitable: wrap the coroutine function itself")
@@ -235,7 +259,7 @@ class Deduplicator:
         try:
             if await self._look_up(record, mark):
                 return None
-            with senders.collecting() as sent:
+            with self._outputs.collecting() as sent:
                 result = await run_returned(await handler(record), handler)
             if _is_done(record):
                 await await_stored(sent)
@@ -331,14 +355,6 @@ def _reader_of(record: Record) -> str:
         return f"group {record.group}"
     lease = _lease_of(record)
     return "" if lease is None else f"queue {lease.queue}"
-
-
-def _sent_since_look_up() -> list[outputs.Outputs]:
-    """Return the caller's latest outputs for each topic. A producer's close has raised its failures already."""
-    if (sender := senders.current.get()) is None:
-        return []
-    recent = (one for one in list(sender.latest.values()) if one is sender.call or one.number > sender.looked_up_at)
-    return [one for one in recent if one.producer.holds_commits and not one.producer.is_closed]
 
 
 def _is_done(record: Record) -> bool:

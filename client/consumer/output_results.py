@@ -1,12 +1,64 @@
-"""Waits for the outputs of one record, and raises their failure. A `Deduplicator` does so before it marks it."""
+"""Finds the outputs of one record, waits for them, and raises their failure. A `Deduplicator` does so before a mark."""
 
 import asyncio
 import concurrent.futures
+from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from itertools import takewhile
 
+from penstock.client.producer import senders
 from penstock.client.producer.output_watcher import LOOK_MS, is_awaited
-from penstock.client.producer.outputs import Outputs, unseen_failures
+from penstock.client.producer.outputs import Outputs, numbers, seal, unseen_failures
+
+MAX_RECENT = 10_000
+"""How many Outputs are remembered. All records of a sender for one topic are one, until something seals them."""
+
+
+class RecentOutputs:
+    """The Reader of a Deduplicator. Any thread may use it."""
+
+    is_group = False
+
+    def __init__(self) -> None:
+        self.is_open = True
+        self.failed: dict[Outputs, None] = {}
+        self._recent: deque[tuple[int, Outputs]] = deque(maxlen=MAX_RECENT)
+        """With the number of the last outputs at that time, since their own numbers may come out of order."""
+        senders.opened(self)
+
+    def add_outputs(self, outputs: Outputs) -> None:
+        """See Reader."""
+        self._recent.append((numbers.last, outputs))
+        self.failed.clear()  # it finds them among the others
+
+    def close(self) -> None:
+        """Hear of no further outputs."""
+        self.is_open = False
+        senders.closed(self)
+        self._recent.clear()
+
+    def since(self, after: int) -> list[Outputs]:
+        """Return what the caller, its tasks and helping threads have sent since `seal` returned this number."""
+        seal()
+        sender = senders.current.get()  # a thread that a task has started for the blocking call is that task here
+        if sender is not None and sender.call is not None:
+            return [*sender.call.outputs, *self._of(None, after)]
+        return self._of(sender and sender.identity, after)
+
+    @contextmanager
+    def collecting(self) -> Iterator[list[Outputs]]:
+        """Yield a list that has, after the block, what that and helping threads have sent."""
+        with senders.collecting() as sent:
+            after = seal()
+            yield sent
+        sent += self._of(None, after)
+
+    def _of(self, identity: object, after: int) -> list[Outputs]:
+        added = takewhile(lambda pair: pair[0] > after, reversed(self._recent.copy()))
+        recent = (one for _, one in added if one.number > after)
+        own = (one for one in recent if identity in one.sender.lineage or one.sender.is_helper)
+        return [one for one in own if not (one.is_reported or (after == 0 and one.producer.is_closed))]
 
 
 class _Settled(concurrent.futures.Future[None]):
@@ -59,5 +111,6 @@ async def await_stored(sent: Sequence[Outputs]) -> None:
 def _raise_failure(sent: Sequence[Outputs]) -> None:
     if failures := unseen_failures(sent):
         for failure in failures:
-            failure.outputs.withdraw()
+            if not failure.outputs.sender.is_helper:  # else other inputs may share it
+                failure.outputs.withdraw()
         raise failures[0].error

@@ -42,7 +42,8 @@ class _CallbackProbe:
     __hash__ = object.__hash__
 
     def __eq__(self, callback: object) -> bool:
-        self.has_found |= not isinstance(callback, ClientCallback)
+        is_asyncios = getattr(callback, "__module__", None) == "asyncio.tasks"  # as of `wait`, which raises nothing
+        self.has_found |= not (is_asyncios or isinstance(callback, ClientCallback))
         return False
 
 

@@ -135,7 +135,7 @@ class UnreportedFailures:
         """Note that a loss is raised. After a close the program cannot send it again, so commits stay stopped."""
         loss = self._losses[outputs]
         loss.is_raised, loss.unlogged = True, _FailedRecordCount()
-        if flusher is not None:
+        if flusher is not None and flusher.answers_for(outputs):
             outputs.hear()
         if flusher is None or outputs.sender.lineage[-1:] in ((), (flusher.identity,)):
             del self._losses[outputs]

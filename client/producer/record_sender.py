@@ -24,7 +24,7 @@ from penstock.client.producer.futures import ClientCallback
 from penstock.client.producer.held_records import Held
 from penstock.client.producer.ledger import begin_run
 from penstock.client.producer.options import OnDelivery
-from penstock.client.producer.outputs import Outputs, ProducerHandle, numbers, seal
+from penstock.client.producer.outputs import Outputs, ProducerHandle, numbers
 from penstock.client.producer.partitioner import TopicPartitioner
 from penstock.client.producer.record_types import (
     DEFERRING,
@@ -35,7 +35,7 @@ from penstock.client.producer.record_types import (
     never_runs,
     wrong_type,
 )
-from penstock.client.producer.senders import Sender, current, outputs_here, sender_here
+from penstock.client.producer.senders import Sender, current, flushing, outputs_here, sender_here
 from penstock.client.records import Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer
@@ -282,15 +282,15 @@ class RecordSender(Generic[V, K]):
     async def _flush_for(self, sender: Sender, timeout: float | None) -> None:  # noqa: ASYNC109 - as in `flush`
         self._open_loop()
         dispatcher, handle = self._dispatcher, self._handle  # the producer may be closed and opened again meanwhile
-        seal()  # a failure of later records then stops no commit of the inputs so far
-        try:
-            async with asyncio.timeout(timeout):
-                await dispatcher.flush()
-        except TimeoutError:
-            message = f"{dispatcher.unsettled_records()} records are not acknowledged after {timeout} s"
-            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message) from None
-        if (error := dispatcher.ledger.deliveries.losses.take(sender, handle)) is not None:
-            raise error
+        with flushing(sender, handle):
+            try:
+                async with asyncio.timeout(timeout):
+                    await dispatcher.flush()
+            except TimeoutError:
+                message = f"{dispatcher.unsettled_records()} records are not acknowledged after {timeout} s"
+                raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message) from None
+            if (error := dispatcher.ledger.deliveries.losses.take(sender, handle)) is not None:
+                raise error
 
     def _check_request_id(self, request_id: str) -> None:
         """Raise TypeError or InvalidRequestError unless a record can be sent with this id. Any thread may call it."""

@@ -7,12 +7,13 @@ from it.
 | --- | --- |
 | a handler of process() | its record or job |
 | has polled consumers, or descends from one that has | the groups among them, and the jobs that it settles |
-| any other | each group of the process, and the jobs that it settles. For a thread of a pool, all running jobs |
+| any other | each group of the process, and the jobs that it settles. For a helping thread, all running jobs |
 | is in a log handler, or its producer has `holds_commits=False` | nobody |
 """
 
 import asyncio
 import copy
+import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -29,8 +30,8 @@ from penstock.client.tasks import is_called_by
 
 MAX_ANCESTORS = 8
 """How many of the senders that it descends from a sender remembers. Tasks may start each other for ever."""
-POOL = object()
-"""The ancestor of all threads of pools. Nothing shows for whom they work."""
+THREADS = object()
+"""The ancestor of the threads that descend from no sender. Nothing shows for whom they work."""
 _running_loop = asyncio._get_running_loop  # noqa: SLF001 - asyncio exports it; None is no error here
 
 
@@ -53,13 +54,23 @@ class Sender:
     """Each of them gets all of its outputs."""
     latest: dict[str, Outputs]
     """Its latest outputs, by topic."""
-    looked_up_at = 0
-    """The number of the last outputs before it has last asked a Deduplicator for a record."""
+    has_polled = False
+    """It has polled a consumer itself."""
+    has_settled = False
+    """It has said that a job is done, so it answers for its outputs itself."""
+    thread: threading.Thread | None = None
+    """Its thread, if that descends from no sender and is not the main one. None for a thread of a pool."""
 
     @property
     def identity(self) -> object:
         """What stays the same when the task or thread polls a further consumer."""
         return self.lineage[-1]
+
+    @property
+    def is_helper(self) -> bool:
+        """Whether it may work for any input: it is a thread of a pool, or one that has ended, as before a `join`."""
+        is_thread = self.lineage[0] is THREADS and not (self.has_settled or self.readers)
+        return is_thread and (self.thread is None or not self.thread.is_alive())
 
     def outputs_for(self, producer: ProducerHandle, topic: str) -> Outputs:
         """Return the outputs to which its next record belongs. If they begin with it, tell those who must wait."""
@@ -93,6 +104,16 @@ class Sender:
         """Return whether the other's records may be outputs of this sender's inputs."""
         readers = [one for one in other.readers if one.is_open]
         return any(one in self.readers for one in readers) or not (readers or other.call)
+
+    def answers_for(self, outputs: Outputs) -> bool:
+        """Return whether the failures of these outputs count as seen when this sender's flush raises them.
+
+        A task that only flushes for all, or a request that has sent nothing, knows nothing of their inputs.
+        """
+        lineage, identity = outputs.sender.lineage, self.identity
+        if lineage[-1:] == (identity,) or (identity in lineage and identity is not outputs.producer.opener):
+            return True
+        return self.has_polled and any(one in outputs.readers for one in self.readers)
 
     def checks_its_own(self, outputs: Outputs) -> bool:
         """Return whether a thread has gone on to other work since these outputs failed, and checks that by itself.
@@ -221,8 +242,10 @@ def _new_sender(parent: Sender | None, task: "asyncio.Task[object] | None") -> S
     if parent is not None and parent.call is None:
         sender.readers, sender.lists, ancestors = parent.readers, parent.lists, parent.lineage
     if task is None:
-        is_pool = parent is None and (is_called_by("concurrent.futures") or is_called_by("multiprocessing.pool"))
-        sender.lineage = (POOL, object()) if is_pool else (*ancestors[-MAX_ANCESTORS:], object())
+        if parent is None and (thread := threading.current_thread()) is not threading.main_thread():
+            is_pool = is_called_by("concurrent.futures") or is_called_by("multiprocessing.pool")
+            ancestors, sender.thread = (THREADS,), None if is_pool else thread
+        sender.lineage = (*ancestors[-MAX_ANCESTORS:], object())
         return sender
     if any(not one.is_group for one in (*sender.readers, *_readers)):
         ancestors += tuple(one for one in _awaiting(task) if one not in ancestors)
@@ -266,8 +289,22 @@ def work_for(reader: Reader) -> None:
     """Note that the caller polls this reader. What it sends from now on may be an output of that reader's inputs."""
     if (sender := current.get()) is None or reader not in sender.readers:
         sender = sender_here().changed()
-        sender.readers = (*(one for one in sender.readers if one.is_open), reader)
+        sender.readers, sender.has_polled = (*(one for one in sender.readers if one.is_open), reader), True
         current.set(sender)
+
+
+@contextmanager
+def flushing(sender: Sender, producer: ProducerHandle) -> Iterator[None]:
+    """Keep the sender's outputs pending during its flush, so that no commit takes a failure for unseen before that."""
+    seal()  # a failure of later records then stops no commit of the inputs so far
+    own = [one for one in list(sender.latest.values()) if one.producer is producer and one.pending and one.readers]
+    for outputs in own:
+        outputs.pending += 1
+    try:
+        yield
+    finally:
+        for outputs in own:
+            outputs.settle()
 
 
 @contextmanager

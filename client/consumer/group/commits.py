@@ -125,12 +125,18 @@ class OffsetCommitter:
             on_settled(dict.fromkeys(offsets, self._closed))
             return
         if self.outputs.failed:
-            self.outputs.forgive(self.outputs.asked if is_automatic else 0)
+            self.forgive(self.outputs.asked if is_automatic else 0)
         self._queue.hold(seal() if offsets else 0, offsets, on_settled, transaction)
         if not self._watcher:
             self._release()
         if self._watcher and self._deadline is None and self._dependencies.is_handing_over:
             self._deadline = self._session.loop.call_later(LAST_WAIT_MS / 1000, self._on_deadline)
+
+    def forgive(self, after: int = 0) -> None:
+        """See GroupOutputs.forgive. A failure may have stopped a commit before the program got to see it."""
+        self.outputs.forgive(after)
+        if not self.outputs.failed:
+            self.stopped_by = None
 
     def _release(self) -> None:
         """Release the commits whose outputs have their results, and wait for the outputs of the next."""

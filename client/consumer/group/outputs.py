@@ -7,6 +7,7 @@ still keeps the last commit from passing its input.
 
 import asyncio
 from collections import deque
+from operator import attrgetter
 
 from penstock.client.producer.output_watcher import is_awaited
 from penstock.client.producer.outputs import OutputFailure, Outputs, seal, unseen_failures
@@ -58,9 +59,10 @@ class GroupOutputs:
     def failure(self, number: int) -> OutputFailure | None:
         """Return why a commit of the outputs up to this number fails. One that the program has seen counts as kept."""
         failed = [outputs for outputs in list(self.failed) if outputs.number <= number]
-        unseen = (one for one in unseen_failures(failed) if not one.is_kept)
-        others = (OutputFailure(one, one.failure, is_kept=True) for one in failed if one.failure is not None)
-        return next(unseen, None) or next(others, None)
+        unseen = sorted(unseen_failures(failed), key=attrgetter("is_kept"))
+        own = (one for one in failed if self in one.sender.readers)  # other senders cannot go on, and need not
+        seen = (OutputFailure(one, one.failure, is_kept=True) for one in own if one.failure is not None)
+        return next(iter(unseen), None) or next(seen, None)
 
     def discard(self) -> None:
         """Forget all outputs so far, because their inputs come again."""

@@ -144,17 +144,15 @@ class ConsumerGroupReader:
     async def finish(self, *, told: bool, is_orderly: bool) -> None:
         """First half of closing: call the listener, unless it was `told` already, and commit.
 
-        A close that `is_orderly` raises the failure of an output that has stopped the commit. Any other comes with an
-        exception, which may be such a failure, so the program does not count as having gone on after it.
+        A close that `is_orderly` raises the failure of an output that has stopped the commit, unless it was seen.
         """
         self.is_closing = True
         self._session.restarts.are_needed = lambda: True  # also for leaving
         self._session.restarts.resume()
-        if is_orderly:
-            self.outputs.forgive()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._finish(told=told)
+        self._commits.forgive()
         if is_orderly and (error := self._commits.stopped_by) is not None:
             self._commits.start_over(error)
             raise error
@@ -240,7 +238,7 @@ class ConsumerGroupReader:
         self.positions.ask()
         self.outputs.asked = outputs.numbers.last
         if self.outputs.failed:
-            self.outputs.forgive()
+            self._commits.forgive()
         self.rebalances.asked()
         self._last_poll_ms = self.now_ms()
         self._core.asked(self._last_poll_ms)

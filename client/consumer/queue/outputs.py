@@ -1,8 +1,8 @@
 """Holds back a job's "done" until what was sent for the job is stored. The job keeps its lease meanwhile.
 
 The outputs of a job are what its handler has sent. If the program calls `done` itself, they are what the caller, and
-the tasks that it has started, have sent since the worker got the job. Nothing shows for which job a thread of a pool
-works, so what such threads send meanwhile counts too, unless the caller is one of them.
+the tasks that it has started, have sent since the worker got the job. Nothing shows for which job a helping thread
+works, as one of a pool, so what such threads send meanwhile counts too, unless the caller is one of a pool.
 
 So several jobs may share a failure. It is an attempt only for the first of them.
 """
@@ -20,7 +20,7 @@ from penstock.client.consumer.queue.jobs import Job
 from penstock.client.producer import outputs, senders
 from penstock.client.producer.output_watcher import OutputWatcher, is_awaited
 from penstock.client.producer.outputs import OutputFailure, Outputs, unseen_failures
-from penstock.client.producer.senders import POOL, HandlerCall
+from penstock.client.producer.senders import THREADS, HandlerCall
 from penstock.client.tasks import call_soon_on
 
 SWEEP_S = 1.0
@@ -28,7 +28,7 @@ SWEEP_S = 1.0
 MAX_FAILED = 1_000
 """How many failed outputs are remembered that are older than each job whose lease is running."""
 _number_of = attrgetter("number")
-_POOL_ONLY = (POOL,)
+_THREADS_ONLY = (THREADS,)
 
 
 type SentFor = tuple[Sequence[Outputs], tuple[object, ...], int]
@@ -40,9 +40,10 @@ def sent_by_caller() -> SentFor:
     """Return what counts for the jobs that the calling task or thread settles now."""
     sender = senders.sender_here()
     if sender.call is not None:
-        return sender.call.outputs, _POOL_ONLY, outputs.seal()
-    lineage = sender.lineage
-    return (), lineage[-1:] if lineage[0] is POOL else (lineage[-1], POOL), outputs.seal()
+        return sender.call.outputs, _THREADS_ONLY, outputs.seal()
+    lineage, sender.has_settled = sender.lineage, True
+    is_of_pool = lineage[0] is THREADS and sender.thread is None
+    return (), lineage[-1:] if is_of_pool else (lineage[-1], THREADS), outputs.seal()
 
 
 class JobOutputsOwner(Protocol):
@@ -132,7 +133,7 @@ class JobOutputs:
         """Like `holds`, for the job of a handler that has returned."""
         lease = call.input.lease
         if call.further or call.failure is not None or self._new or self._last_filed > lease.outputs_after:
-            return self.holds([call.input], (call.outputs, _POOL_ONLY, outputs.seal()))
+            return self.holds([call.input], (call.outputs, _THREADS_ONLY, outputs.seal()))
         if not call.pending or lease.is_settled or lease.receipt in self.waiting:
             return False
         self.waiting[lease.receipt] = outputs.numbers.last
@@ -212,7 +213,7 @@ class JobOutputs:
             failed = self._failed_of(wait)
             is_attempt = any(not one.is_blamed for one in failed if one not in wait.forgiven) or bool(wait.forgiven)
             for one in failed:
-                one.is_blamed, one.is_reported = True, POOL not in one.sender.lineage or POOL not in wait.senders
+                one.is_blamed, one.is_reported = True, not one.sender.is_helper
             self._owner.on_unstored(wait.jobs, failure, is_attempt=is_attempt)
         self._owner.on_stored(stored)
 
@@ -228,7 +229,7 @@ class JobOutputs:
             for index in reversed(range(bisect_right(some, wait.last, key=_number_of))):
                 if (one := some[index]).number <= wait.after:
                     break
-                if one.pending and is_awaited(one):
+                if one.pending and (sender is not THREADS or one.sender.is_helper) and is_awaited(one):
                     return one
                 if not self._is_needed(one):
                     del some[index]
@@ -241,7 +242,8 @@ class JobOutputs:
             for sender in wait.senders:
                 some = self._by_sender.get(sender, [])
                 start, end = (bisect_right(some, number, key=_number_of) for number in (wait.after, wait.last))
-                failed += [one for one in some[start:end] if one.failure is not None]
+                in_time = (one for one in some[start:end] if one.failure is not None)
+                failed += [one for one in in_time if sender is not THREADS or one.sender.is_helper]
         return failed
 
     def _failure_of(self, wait: _Wait) -> OutputFailure | None:

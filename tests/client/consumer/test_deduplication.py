@@ -8,13 +8,24 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from penstock.client import DeduplicationError, Deduplicator, InvalidRequestError, Producer, Record, by_header
+from penstock.client import (
+    DeduplicationError,
+    Deduplicator,
+    InvalidRequestError,
+    PenstockError,
+    Producer,
+    Record,
+    blocking,
+    by_header,
+)
 from penstock.client.clock import SystemClock
 from penstock.client.consumer import read_topics
 from penstock.client.consumer.group_records import record_class_of
@@ -138,6 +149,25 @@ async def test_after_each_restore_a_handler_that_has_sent_runs_again_and_one_tha
                 for offset in 0, 1, 0, 1:
                     await once.wrap(handle)(record(offset, headers=(("id", b"%d" % offset),)))
     assert handled == [0, 1, 0, 0]
+
+
+@pytest.mark.parametrize("way", ["a pool", "all lookups first", "two sends"])
+def test_no_record_is_marked_whose_output_has_failed(served, path, way):
+    served.cluster.create("invoices")
+    producer = blocking.Producer(served.cluster.bootstrap())
+    with Deduplicator(path) as once, suppress(PenstockError), producer, ThreadPoolExecutor(1) as pool:
+        fail = partial(producer.send_nowait, "invoices", b"", partition=7)
+        if way == "a pool":
+            once.wrap(lambda _: pool.submit(fail).result())(record(0))
+        else:
+            once.seen(record(0))
+            fail()
+            once.seen(record(1))
+            if way == "two sends":
+                producer.send_nowait("invoices", b"")
+            once.done(record(0))
+    with Deduplicator(path) as once:
+        assert not once.seen(record(0))
 
 
 def test_a_mark_survives_a_crash(path: Path) -> None:

@@ -6,6 +6,7 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
+from contextvars import Context
 from functools import partial
 
 import pytest
@@ -270,6 +271,70 @@ async def test_an_error_of_flush_that_ends_the_program_keeps_its_order_uncommitt
     with pytest.raises(UnknownTopicError):
         await program()
     assert await billing.committed() == committed
+
+
+async def test_a_job_that_catches_the_error_of_flush_only_to_end_commits_nothing(billing, invoices):
+    async with billing(auto_commit_interval_ms=NEVER_MS) as consumer, Producer(invoices.bootstrap()) as producer:
+        await bill_the_first(consumer, producer, "missing")
+        with pytest.raises(UnknownTopicError):
+            await producer.flush()
+    assert await billing.committed() == 0
+
+
+@pytest.mark.parametrize("flushes_in_time", [True, False])
+async def test_a_program_that_catches_the_error_of_flush_goes_on_although_a_commit_has_met_it(
+    billing, invoices, caplog, flushes_in_time
+):
+    async with billing(auto_commit_interval_ms=1) as consumer, Producer(invoices.bootstrap()) as producer:
+        await take(consumer, 2)
+        await producer.send("missing", b"")
+        await until(lambda: flushes_in_time or "not committed" in caplog.text or consumer.commit_soon())
+        with pytest.raises(UnknownTopicError):
+            await producer.flush()
+        assert (await anext(consumer)).offset == 2
+        await until(billing.committed, lambda offset: offset == 2)
+
+
+@pytest.mark.parametrize("hidden_by", ["asyncio.wait", "the flush of another"])
+async def test_what_raises_nothing_in_the_loop_does_not_count_as_seen(billing, invoices, hidden_by):
+    async def flush():
+        with suppress(UnknownTopicError):
+            await producer.flush()
+
+    async def serve():
+        async with billing(auto_commit=False) as consumer:
+            await anext(consumer)
+            if hidden_by == "asyncio.wait":
+                await asyncio.wait([await producer.send("missing", b"")])
+            else:
+                await asyncio.create_task(unknown_sender(), context=Context())
+                await asyncio.create_task(flush(), context=Context())
+            await consumer.commit()
+
+    async def unknown_sender():
+        await producer.send("missing", b"")
+
+    async with Producer(invoices.bootstrap()) as producer:
+        with pytest.raises(UnknownTopicError, match="has failed"):
+            await serve()
+    assert await billing.committed() == 0
+
+
+async def test_the_failure_that_a_request_gets_from_its_flush_stops_no_commit(billing, invoices):
+    async def request():
+        await producer.send("missing", b"")
+        sent.set()
+        with pytest.raises(UnknownTopicError):
+            await producer.flush()
+
+    sent = asyncio.Event()
+    async with billing(auto_commit=False) as consumer, Producer(invoices.bootstrap()) as producer:
+        await anext(consumer)
+        requesting = asyncio.create_task(request(), context=Context())
+        await sent.wait()
+        await consumer.commit()
+        await requesting
+    assert await billing.committed() == 1
 
 
 async def test_a_transaction_commits_no_order_whose_plain_output_has_failed(billing, invoices):

@@ -1,6 +1,7 @@
 """A job is done only when what was sent for it is stored. One job's stuck or failed output costs no other job."""
 
 import asyncio
+import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -158,18 +159,48 @@ async def test_the_sends_of_a_pool_count(billing, done_by):
 
 
 async def test_the_stuck_sends_of_another_thread_hold_no_job(billing, invoices):
-    async def work(job):
-        (thread := threading.Thread(target=producer.send, args=("invoices", job.value))).start()
-        thread.join()
+    def send_each():
+        for value in iter(values.get, None):
+            producer.send("invoices", value)
+            values.task_done()
 
+    def work(job):
+        values.put(job.value)
+        values.join()
+
+    values = queue.Queue()
+    threading.Thread(target=send_each, daemon=True).start()
     with blocking.Producer(invoices.bootstrap()) as producer:
         async with billing() as consumer:
             working = asyncio.create_task(consumer.process(work))
             await has_done(billing, ORDERS)
             consumer.stop()
             await working
+        values.put(None)
         invoices.answer_gate.set()
         await asyncio.to_thread(producer.flush)
+
+
+@pytest.mark.parametrize("helper", ["a pool", "a thread"])
+async def test_no_job_is_done_whose_helping_thread_has_failed_even_if_another_handler_flushes(billing, helper):
+    def program():
+        def bill(job):
+            if helper == "a pool":
+                pool.submit(producer.send_nowait, "missing", job.value).result()
+            else:
+                (thread := threading.Thread(target=producer.send_nowait, args=("missing", job.value))).start()
+                thread.join()
+            handled.wait(60)
+            consumer.stop()
+            producer.flush()
+
+        producer = blocking.Producer(billing.bootstrap)
+        with suppress(UnknownTopicError), producer, billing.blocking() as consumer, ThreadPoolExecutor() as pool:
+            consumer.process(bill)
+
+    handled = threading.Barrier(ORDERS)
+    await asyncio.to_thread(program)
+    assert (await billing.counts()).done == 0
 
 
 @pytest.mark.parametrize("policy", [Retry(attempts=3, backoff_ms=1), Skip()])
