@@ -4,6 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from penstock.node.coordinators.queue.records import QueueLogTable
+from penstock.node.partitions.retention_hold import RetentionHold
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader, header_of, parse, read, seal
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.kafka_batch import header_of_kafka
@@ -28,6 +29,7 @@ class DataLog:
         self._world, self._place = world, (topic_id, index)
         self.batches = []
         self.log_start_offset = self.end = 0
+        self.retention_hold = RetentionHold()
         self.compacted = set()
         self.open_from = None
         """Where the transaction that is open begins."""

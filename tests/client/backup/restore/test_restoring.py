@@ -69,10 +69,11 @@ class MemoryCluster:
 
     async def create_topic(
         self, name: str, _partitions: int, _factor: int, config: Mapping[str, str], *, validate_only: bool
-    ) -> None:
+    ) -> SimpleNamespace:
         if not validate_only:
             self.restoring[name] = config["restoring"]
             self.stated[name] = config.get("lineage")
+        return SimpleNamespace(config=config_of(config_message(config)))
 
     async def alter_topic(
         self,
@@ -81,11 +82,11 @@ class MemoryCluster:
         *,
         reset: Iterable[str] = (),
         validate_only: bool = False,
-    ) -> None:
-        if validate_only:
-            return
-        self.restoring[name] = "" if [*reset] else dict(config or {})["restoring"]
-        self.stated[name] = dict(config or {}).get("lineage")
+    ) -> SimpleNamespace:
+        if not validate_only:
+            self.restoring[name] = "" if [*reset] else dict(config or {})["restoring"]
+            self.stated[name] = dict(config or {}).get("lineage")
+        return SimpleNamespace(config=config_of(config_message(config)))
 
     async def restore_metadata(self, entries: Iterable[bytes], *, validate_only: bool) -> list[str]:
         del entries, validate_only

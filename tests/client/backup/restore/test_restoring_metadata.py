@@ -63,8 +63,9 @@ class Target(MemoryCluster, CountingNode):
         self.requests = 1000
 
     async def create_topic(self, name, partitions, factor, config, *, validate_only):
-        await super().create_topic(name, partitions, factor, config, validate_only=validate_only)
+        created = await super().create_topic(name, partitions, factor, config, validate_only=validate_only)
         self.topic_ids[name], self.lineages[name] = name.encode(), config["lineage"]
+        return created
 
     def delete_topic(self, name):
         del self.restoring[name]

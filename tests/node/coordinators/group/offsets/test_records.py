@@ -20,6 +20,7 @@ from penstock.node.coordinators.group.offsets.records import (
     encode,
     rebalance_of,
 )
+from penstock.protocol.tombstones import ReadingStart
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 
 TEXTS = st.text(max_size=20)
@@ -39,6 +40,7 @@ COMMITS = st.builds(
     UNSIGNED,
     st.none() | TEXTS,
     st.none() | st.tuples(UNSIGNED, st.integers(1, 2**63 - 1)),
+    st.none() | st.builds(ReadingStart, st.integers(1, 2**63 - 1), UNSIGNED),
 )
 PARTITIONS = st.builds(GroupPartition, st.binary(min_size=16, max_size=16), st.integers(0, 2**32 - 1))
 REBALANCES = st.builds(
