@@ -38,7 +38,7 @@ from penstock.client.producer.record_types import (
     never_runs,
     refusal_of,
 )
-from penstock.client.producer.senders import outputs_here, sender_here
+from penstock.client.producer.senders import flusher_here, outputs_here
 from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tasks import let_loop_run, spawn_now
@@ -253,7 +253,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         if EventLoopThread.defers(self.flush, timeout):
             return
         try:
-            self._run(self._inner._flush_for(sender_here(), timeout))  # noqa: SLF001  it is there for this class
+            self._run(self._inner._flush_for(flusher_here(), timeout))  # noqa: SLF001  it is there for this class
         finally:
             self._futures.recover()
 

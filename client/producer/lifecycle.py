@@ -35,6 +35,7 @@ from penstock.client.network.session import ClientSession, other_loop
 from penstock.client.producer.dispatcher import BatchDispatcher
 from penstock.client.producer.losses import CLOSED
 from penstock.client.producer.outputs import ProducerHandle
+from penstock.client.producer.senders import closer_here
 from penstock.client.producer.transaction import warn_of_abort
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.schemas.serdes import RecordSerializer
@@ -235,7 +236,7 @@ class ProducerLifecycle:
             self.interrupt(self._occasion)
 
     def _raise_unobserved(self) -> None:
-        if (error := self._dispatcher.ledger.deliveries.losses.take(None, self._handle)) is not None:
+        if (error := self._dispatcher.ledger.deliveries.losses.take_all(closer_here())) is not None:
             if error.message.endswith(CLOSED):  # that alone does not say why the record was not delivered before
                 error.add_note(self._occasion)
             raise error

@@ -100,46 +100,48 @@ class UnreportedFailures:
             outputs.doubt(failed)
         self._warn_later()
 
-    def take(self, flusher: Sender | None, producer: ProducerHandle) -> PenstockError | None:
-        """Return the first failure that a flush by this sender raises, or without one a close. The caller raises it.
+    def take(self, flusher: Sender, producer: ProducerHandle) -> PenstockError | None:
+        """Return the first failure that a flush by this sender raises. The caller raises it.
 
-        A sender gets the failures of its own records, and of the tasks that it has started. If it has opened the
-        producer, or has sent nothing, it flushes for others too, unless they work for another consumer.
+        A sender gets the failures of its own records, and of the tasks that it has started. One that has sent nothing
+        gets those of the sender that has started it. If that has sent nothing either, or has opened the producer, the
+        flush is for others too, unless they work for another consumer.
         """
-        self._find_dropped()
-        if not self._losses:
+        if not (losses := self._unreported()):
             return None
-        taken = [self._raise(outputs, flusher) for outputs in self._due(flusher, producer)]
-        records = sum(loss.records for loss in taken)
-        if records > 1:
-            taken[0].error.add_note(f"{records} records failed since the last flush, this is the first error")
-        return taken[0].error if taken else None
-
-    def _due(self, flusher: Sender | None, producer: ProducerHandle) -> list[Outputs]:
-        losses = {outputs: loss for outputs, loss in self._losses.items() if not outputs.is_reported}
-        self._losses = losses
-        if flusher is None:
-            return [outputs for outputs, loss in losses.items() if not loss.is_raised]
-        identity, has_sent = flusher.identity, any(one.producer is producer for one in list(flusher.latest.values()))
-        for_others = identity is producer.opener or not has_sent
+        served = flusher.starter or flusher
+        for_all = served.identity is producer.opener or not served.has_sent_with(producer)
 
         def is_due(outputs: Outputs, loss: _Loss) -> bool:
             lineage = outputs.sender.lineage
-            if lineage and lineage[-1] is identity:
+            if lineage[-1:] == (flusher.identity,):
                 return not flusher.checks_its_own(outputs)
-            return not loss.is_raised and (identity in lineage or (for_others and flusher.works_for(outputs.sender)))
+            is_served = served.identity in lineage or flusher.identity in lineage
+            return not loss.is_raised and (is_served or (for_all and flusher.works_for(outputs.sender)))
 
-        return [outputs for outputs, loss in losses.items() if is_due(outputs, loss)]
+        return self._raise([outputs for outputs, loss in losses.items() if is_due(outputs, loss)], flusher)
 
-    def _raise(self, outputs: Outputs, flusher: Sender | None) -> _Loss:
-        """Note that a loss is raised. After a close the program cannot send it again, so commits stay stopped."""
-        loss = self._losses[outputs]
-        loss.is_raised, loss.unlogged = True, _FailedRecordCount()
-        if flusher is not None and flusher.answers_for(outputs):
-            outputs.hear()
-        if flusher is None or outputs.sender.lineage[-1:] in ((), (flusher.identity,)):
-            del self._losses[outputs]
-        return loss
+    def take_all(self, closer: Sender | None) -> PenstockError | None:
+        """Like `take`, for a close. It raises all that nobody has raised."""
+        return self._raise([outputs for outputs, loss in self._unreported().items() if not loss.is_raised], closer)
+
+    def _unreported(self) -> dict[Outputs, _Loss]:
+        self._find_dropped()
+        if self._losses:
+            self._losses = {outputs: loss for outputs, loss in self._losses.items() if not outputs.is_reported}
+        return self._losses
+
+    def _raise(self, due: list[Outputs], caller: Sender | None) -> PenstockError | None:
+        taken = [self._losses[outputs] for outputs in due]
+        for outputs, loss in zip(due, taken, strict=True):
+            loss.is_raised, loss.unlogged = True, _FailedRecordCount()
+            if caller is not None and caller.answers_for(outputs):
+                outputs.hear()
+            if caller is None or outputs.sender.lineage[-1:] in ((), (caller.identity,)):
+                del self._losses[outputs]
+        if (records := sum(loss.records for loss in taken)) > 1:
+            taken[0].error.add_note(f"{records} records failed since the last flush, this is the first error")
+        return taken[0].error if taken else None
 
     def warn(self, occasion: str = "", unsettled: int = 0) -> None:
         """Log one error if there is anything to report. `unsettled` counts records that will never get a result."""

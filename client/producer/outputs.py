@@ -152,7 +152,7 @@ class Outputs:
             reader.failed[self] = None
 
     def hear(self) -> None:
-        """Note that a flush has raised the failures that the program had no other way to see."""
+        """Note that a flush or a close has raised the failures that the program had no other way to see."""
         self.unseen = None
 
     def report(self) -> None:

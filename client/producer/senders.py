@@ -13,6 +13,7 @@ from it.
 
 import asyncio
 import copy
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -23,7 +24,7 @@ from operator import attrgetter
 from types import NoneType
 from typing import Any
 
-from penstock.client import log_relay
+from penstock.client import green, log_relay
 from penstock.client.network import forks
 from penstock.client.producer.outputs import Outputs, ProducerHandle, Reader, numbers, seal
 from penstock.client.tasks import is_called_by
@@ -58,8 +59,10 @@ class Sender:
     """It has polled a consumer itself."""
     has_settled = False
     """It has said that a job is done, so it answers for its outputs itself."""
-    thread: threading.Thread | None = None
-    """Its thread, if that descends from no sender and is not the main one. None for a thread of a pool."""
+    has_ended: Callable[[], bool] | None = None
+    """For a thread or greenlet that descends from no sender, unless it belongs to a pool."""
+    starter: "Sender | None" = None
+    """Until it sends itself: the closest sender that it descends from and that has sent."""
 
     @property
     def identity(self) -> object:
@@ -70,14 +73,14 @@ class Sender:
     def is_helper(self) -> bool:
         """Whether it may work for any input: it is a thread of a pool, or one that has ended, as before a `join`."""
         is_thread = self.lineage[0] is THREADS and not (self.has_settled or self.readers)
-        return is_thread and (self.thread is None or not self.thread.is_alive())
+        return is_thread and (self.has_ended is None or self.has_ended())
 
     def outputs_for(self, producer: ProducerHandle, topic: str) -> Outputs:
         """Return the outputs to which its next record belongs. If they begin with it, tell those who must wait."""
         outputs = self.latest.get(topic)
         if outputs is not None and outputs.number > numbers.sealed and outputs.producer is producer:
             return outputs
-        outputs = Outputs(self, producer, topic)
+        outputs, self.starter = Outputs(self, producer, topic), None
         readers = self._readers_for(producer) if self.readers or self.call is None else ()
         if producer.holds_commits and (readers or self.lists):
             if topic not in producer.output_topics:
@@ -100,13 +103,17 @@ class Sender:
         others = () if producer.is_alone else _readers
         return *own, *(one for one in others if one not in own and not (own and one.is_group) and one.is_open)
 
+    def has_sent_with(self, producer: ProducerHandle) -> bool:
+        """Return whether it has sent a record with this producer."""
+        return any(one.producer is producer for one in list(self.latest.values()))
+
     def works_for(self, other: "Sender") -> bool:
         """Return whether the other's records may be outputs of this sender's inputs."""
         readers = [one for one in other.readers if one.is_open]
         return any(one in self.readers for one in readers) or not (readers or other.call)
 
     def answers_for(self, outputs: Outputs) -> bool:
-        """Return whether the failures of these outputs count as seen when this sender's flush raises them.
+        """Return whether the failures of these outputs count as seen when this sender's flush or close raises them.
 
         A task that only flushes for all, or a request that has sent nothing, knows nothing of their inputs.
         """
@@ -219,6 +226,19 @@ def sender_here() -> Sender:
     return sender
 
 
+def flusher_here() -> Sender:
+    """Return the sender whose failures the caller's flush raises. A task may have a thread make that blocking call."""
+    sender = sender_here()
+    return sender.starter if sender.starter is not None and sender.task is NoneType else sender
+
+
+def closer_here() -> Sender | None:
+    """Return the sender that closes a producer, if it is known. A blocking close runs in a copy of its context."""
+    sender = current.get()
+    is_caller = sender is not None and (sender.is_shared or sender.task() in (None, asyncio.current_task()))
+    return sender if is_caller else None
+
+
 def outputs_here(producer: ProducerHandle, topic: str) -> Outputs:
     """Return the outputs to which the caller's next record belongs."""
     sender = current.get()
@@ -238,24 +258,36 @@ def _new_sender(parent: Sender | None, task: "asyncio.Task[object] | None") -> S
     sender.latest = {}
     ancestors: tuple[object, ...] = ()
     if parent is not None:
-        sender.input = parent.input
+        sender.input, sender.starter = parent.input, _starter_of(parent)
     if parent is not None and parent.call is None:
         sender.readers, sender.lists, ancestors = parent.readers, parent.lists, parent.lineage
     if task is None:
-        if parent is None and (thread := threading.current_thread()) is not threading.main_thread():
+        if parent is None and (has_ended := _end_of_caller()) is not None:
             is_pool = is_called_by("concurrent.futures") or is_called_by("multiprocessing.pool")
-            ancestors, sender.thread = (THREADS,), None if is_pool else thread
+            ancestors, sender.has_ended = (THREADS,), None if is_pool else has_ended
         sender.lineage = (*ancestors[-MAX_ANCESTORS:], object())
         return sender
-    if any(not one.is_group for one in (*sender.readers, *_readers)):
-        ancestors += tuple(one for one in _awaiting(task) if one not in ancestors)
+    ancestors += tuple(one for one in _awaiting(task) if one not in ancestors)
     sender.task = _identity_of(task)
     sender.lineage = (*ancestors[-MAX_ANCESTORS:], sender.task)
     return sender
 
 
+def _starter_of(parent: Sender) -> Sender | None:
+    return parent if parent.call is None and parent.latest else parent.starter
+
+
+def _end_of_caller() -> Callable[[], bool] | None:
+    """Return a function that says whether the calling thread or greenlet has ended. None for the main one."""
+    if green.library() is not None and (greenlet := sys.modules["greenlet"].getcurrent()).parent is not None:
+        kept = weakref.ref(greenlet)
+        return lambda: getattr(kept(), "dead", True)
+    thread = threading.current_thread()
+    return None if thread is threading.main_thread() else lambda: not thread.is_alive()
+
+
 def _awaiting(task: "asyncio.Task[object]") -> list[object]:
-    """Return the identities of the tasks that wait for this one. They may settle a job without having sent anything."""
+    """Return the identities of the tasks that wait for this one. They may flush or settle before they have sent."""
     found: list[object] = []
     with suppress(RecursionError):
         graph = asyncio.capture_call_graph(task, limit=0)

@@ -42,7 +42,7 @@ def sent_by_caller() -> SentFor:
     if sender.call is not None:
         return sender.call.outputs, _THREADS_ONLY, outputs.seal()
     lineage, sender.has_settled = sender.lineage, True
-    is_of_pool = lineage[0] is THREADS and sender.thread is None
+    is_of_pool = lineage[0] is THREADS and sender.has_ended is None
     return (), lineage[-1:] if is_of_pool else (lineage[-1], THREADS), outputs.seal()
 
 

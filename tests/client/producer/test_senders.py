@@ -2,10 +2,11 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 
-from penstock.client import Producer, UnknownTopicError, blocking
+from penstock.client import Producer, UnknownPartitionError, UnknownTopicError, blocking
 from penstock.client.producer import losses
 
 
@@ -78,8 +79,8 @@ def test_the_flush_of_a_script_raises_a_failure_that_is_long_past(served, monkey
 
 async def test_a_task_gets_the_failures_of_the_tasks_that_it_has_started(cluster):
     async def job():
+        await asyncio.gather(row())
         await producer.send("orders", b"")
-        await in_task(row())
         await producer.flush()
 
     async def row():
@@ -89,6 +90,26 @@ async def test_a_task_gets_the_failures_of_the_tasks_that_it_has_started(cluster
     async with Producer(cluster.bootstrap()) as producer:
         with pytest.raises(UnknownTopicError):
             await in_task(job())
+
+
+@pytest.mark.parametrize("topic", ["orders", "nope"])
+@pytest.mark.parametrize("flushes_in", ["a thread", "a task"])
+async def test_a_flush_that_a_request_hands_on_raises_that_requests_failures_alone(served, flushes_in, topic):
+    async def click():
+        producer.send_nowait("orders", b"", partition=9)
+
+    async def request():
+        producer.send_nowait(topic, b"")
+        await (asyncio.to_thread(producer.flush) if flushes_in == "a thread" else asyncio.shield(producer.flush()))
+
+    served.cluster.create("orders")
+    producer = (blocking.Producer if flushes_in == "a thread" else Producer)(served.cluster.bootstrap())
+    await (producer.open() or asyncio.sleep(0))
+    await in_task(click())
+    with pytest.raises(UnknownTopicError) if topic == "nope" else nullcontext():
+        await in_task(request())
+    with pytest.raises(UnknownPartitionError):
+        await (producer.close() or asyncio.sleep(0))
 
 
 @pytest.mark.parametrize("is_opener", [True, False])

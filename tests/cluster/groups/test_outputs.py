@@ -365,6 +365,17 @@ async def test_a_failed_invoice_is_the_failure_of_its_handler(billing, invoices)
     assert await billing.committed() == 2
 
 
+async def test_a_handler_that_catches_the_error_of_its_producers_close_has_not_failed(billing):
+    def bill(order):
+        with suppress(UnknownTopicError), blocking.Producer(billing.bootstrap) as producer:
+            producer.send("missing", order.value)
+        consumer.stop()
+
+    async with billing() as consumer:
+        assert (await consumer.process(bill)).failed == 0
+    assert await billing.committed() >= 1
+
+
 @pytest.mark.parametrize("has_letters", [False, True])
 async def test_the_policy_decides_for_a_plain_handler_too(admin, billing, has_letters):
     def program():
