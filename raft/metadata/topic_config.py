@@ -97,6 +97,11 @@ class TopicConfig(TopicConfigFields):
         return self.finished_retention_ms is not None and self.deletes and not (self.restoring or self.mirror)
 
     @property
+    def deletes_by_default(self) -> bool:
+        """Whether a default retention deletes records now. It does not while a restore or a mirror fills the topic."""
+        return bool(self.default_retention) and self.deletes and not (self.restoring or self.mirror)
+
+    @property
     def is_tiered(self) -> bool:
         """Whether the topic reads old records from its backups (tiered storage). A mirrored one may, too."""
         return self.remote_storage

@@ -44,7 +44,7 @@ class RetentionHoldFinder:
         if not (partition.is_leader and (hold := partition.retention_hold).is_waiting):
             return False
         topic = self.locator.image.topics.get(partition.key.topic_id)
-        if topic is None or not topic.config.default_retention or hold.wanted <= partition.log_start_offset:
+        if topic is None or not topic.config.deletes_by_default or hold.wanted <= partition.log_start_offset:
             hold.wanted = 0  # the setting has changed, or the records have gone otherwise
         return hold.is_waiting
 

@@ -197,7 +197,7 @@ class QueueRouter:
             for partition in coordinator.core.view(self.info(request.queue)).all_partitions():
                 topic = self._view.image.topics.get(partition.topic_id)
                 if topic and (
-                    topic.config.deletes_finished or (method is not ATTACH and topic.config.default_retention)
+                    topic.config.deletes_finished or (method is not ATTACH and topic.config.deletes_by_default)
                 ):
                     read = pb.QueueReadRequest(topic_id=partition.topic_id, partition=partition.index)
                     with after_write(may_have_written=True):

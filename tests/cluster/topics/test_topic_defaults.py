@@ -19,6 +19,7 @@ from penstock.v1 import topic_service_pb2 as pb
 from tests.cluster.mirrors.mirror_calls import setting
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -169,6 +170,21 @@ def test_a_default_stays_one_in_a_copy_and_after_a_restore(admin: Admin, node: D
     command(f"backup restore {tmp_path} --config retention_bytes=9000000")
     assert (found(admin, "jobs-copy"), defaults_of(admin, "jobs-copy")) == ((1, WEEK_MS, 5_000_000), BOTH)
     assert (found(admin, "jobs"), defaults_of(admin, "jobs")) == ((1, WEEK_MS, 9_000_000), ("retention_ms",))
+
+
+def test_a_queue_is_restored_with_a_topic_that_has_a_default(admin: Admin, node: DevCluster, tmp_path: Path) -> None:
+    address = node.plan.nodes[0].client
+    admin.create_topic("mails", 1)
+    admin.create_queue("mailing", topics=["mails"])
+    with Producer(address) as producer:
+        producer.send("mails", b"waits")
+    assert run(["backup", "create", str(tmp_path), "--topics", "mails", "--bootstrap-server", address]) == 0
+    admin.delete_queue("mailing")
+    admin.delete_topic("mails")
+    assert run(["backup", "restore", str(tmp_path), "--bootstrap-server", address]) == 0
+    assert defaults_of(admin, "mails") == BOTH
+    with Consumer(address, queue="mailing", topics=["mails"]) as worker:
+        assert [job.value for job in wait_until(lambda: worker.poll(timeout=1))] == [b"waits"]
 
 
 def test_the_dead_letters_of_a_group_end_the_default_retention_of_their_topic(admin: Admin, node: DevCluster) -> None:
