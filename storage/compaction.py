@@ -145,6 +145,8 @@ retention goes by a batch's latest record.
 """
 HELD_PERIOD_MS = 86_400_000
 """Tombstones that wait for groups are merged only with those of the same period."""
+HELD_MARKER_OFFSETS = 1_000_000
+"""A marker among a log's last so many offsets waits for groups without a limit of time."""
 JOINED_BYTES = 512 * 1024
 """Neighbouring steps are joined until they have this size."""
 
@@ -335,6 +337,8 @@ class BatchRewriter:
         if self._is_aged(row) and self._is_held(row, offset):
             due_ms = since + GROUP_WAIT_MS
             self.held_offset = offset if self.held_offset is None else self.held_offset
+            if due_ms <= self._policy.now_ms:  # a marker that no time frees
+                return since
         self.due_ms = due_ms if self.due_ms is None else min(self.due_ms, due_ms)
         return since
 
@@ -346,11 +350,14 @@ class BatchRewriter:
     def _is_held(self, row: StoredBatchRow, offset: int) -> bool:
         """Return whether the tombstone or marker at this offset, whose own time is over, waits for a group.
 
-        Markers wait too, because a consumer cannot tell afterwards which of the two it has missed.
+        Markers wait too, because a consumer cannot tell afterwards which of the two it has missed. They have no key
+        that must go, so the last ones stay, and a group that comes once a month is not stopped for nothing.
         """
         policy = self._policy
-        is_unread = policy.unread_offset is not None and offset >= policy.unread_offset
-        return is_unread and policy.now_ms - row.tombstones_since_ms < GROUP_WAIT_MS
+        if policy.unread_offset is None or offset < policy.unread_offset:
+            return False
+        is_late_marker = row.batch.header.control and policy.last_offset - offset < HELD_MARKER_OFFSETS
+        return is_late_marker or policy.now_ms - row.tombstones_since_ms < GROUP_WAIT_MS
 
     def _is_aged(self, row: StoredBatchRow) -> bool:
         policy, since = self._policy, row.tombstones_since_ms

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from penstock.protocol.batch import read as read_records
+from penstock.protocol.tombstones import GROUP_WAIT_MS
 from penstock.storage import (
     CheckpointHighWatermark,
     Compact,
@@ -20,7 +21,7 @@ from penstock.storage import (
     Store,
     Truncate,
 )
-from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionSummary
+from penstock.storage.compaction import HELD_MARKER_OFFSETS, CompactionParameters, CompactionRun, CompactionSummary
 from penstock.storage.log import Log
 from penstock.v1 import record_pb2
 from tests.storage.integrity import check_integrity
@@ -320,3 +321,16 @@ def test_what_ends_a_log_stays_for_kafkas_readers_until_more_follows(store: Stor
     done(store, CheckpointHighWatermark(log, 3))
     compact(store, log, 50 + RETENTION_MS, end_offset=3)
     assert (log.state.tombstones_below, log.state.record_count) == (2, 2)
+
+
+def test_rule_133_the_last_markers_wait_for_a_group_without_a_limit_of_time(store: Store) -> None:
+    """Otherwise a monthly job would be told that it has missed deletions in a topic that has none."""
+    transactions = [one for at in (0, 2, 4) for one in (written(at, 7), ended(at + 1, 7, committed=True))]
+    log, year_ms = filled(store, *transactions, batch(6)), 12 * GROUP_WAIT_MS
+    compact(store, log, unread_offset=2, end_offset=7)
+    assert compact(store, log, year_ms, unread_offset=2, end_offset=7) is None  # it is not read again and again
+    assert log.state.tombstones_below == 2
+    compact(store, log, year_ms, unread_offset=2, end_offset=4 + HELD_MARKER_OFFSETS)
+    assert log.state.tombstones_below == 4
+    compact(store, log, year_ms, unread_offset=7, end_offset=7)
+    assert log.state.tombstones_below == 6
