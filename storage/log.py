@@ -237,6 +237,12 @@ class Log:
         with self._snapshot() as snapshot:
             return self._size_from(snapshot, max(snapshot.state.cleaned_offset, snapshot.state.first_offset))
 
+    @_repeated
+    def bytes_before(self, timestamp_ms: int) -> int:
+        """Return about the size of the first batches whose records are all older. Raises DamagedStoreError."""
+        with self._snapshot() as snapshot:
+            return snapshot.state.size_bytes - self._size_from(snapshot, snapshot.batches.skip_before(timestamp_ms))
+
     def epochs(self) -> list[EpochStart]:
         """Return all epochs of which the log has records, and the epoch of the last record before its start, in
         order."""

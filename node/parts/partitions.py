@@ -39,6 +39,7 @@ from penstock.node.parts.subsystem import BrokerStartError, ServiceRegistry, Sub
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.usage import STORE_STATES, StoreUsage
 from penstock.node.requests.copy_room import CopyRoomGuard
+from penstock.node.services.health.held_records import HeldRecordMonitor
 from penstock.node.services.health.tier_health import TierHealthMonitor, TierHealthSources
 from penstock.protocol.count_limits import Count, CountLimit
 from penstock.raft.metadata.image import MetadataImage
@@ -78,6 +79,9 @@ class PartitionSubsystem(Subsystem):
         retention = topic_retention(self.tiers.expire)
         self._cleaner = cleaner(retention._replace(move=partial(expire, retention.move)))
         self._default_cleaner = cleaner(default_retention(retention, self._image))
+        self._held = HeldRecordMonitor(
+            config.node_id, self._partitions, self._image, node.wall, lambda: store.room.figures.capacity, node.spawn
+        )
         self._local_cleaner = cleaner(local_retention())
         on_damage = partial(self._on_damage, asyncio.get_running_loop())
         self.compactor = self._new_compactor(on_damage, find_holds)
@@ -229,6 +233,7 @@ class PartitionSubsystem(Subsystem):
             "repair damaged blocks": self.repairer.tick,
             "delete old records": self._cleaner.tick,
             "apply the default retention": self._default_cleaner.tick,
+            "watch what queues keep from retention": self._held.tick,
             "delete what the tiers have": self._local_cleaner.tick,
             "delete what has moved away": self._reclaim,
             "index keys": lambda _: self.indexer.tick(),
@@ -245,7 +250,7 @@ class PartitionSubsystem(Subsystem):
 
     def conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""
-        return self.tier_health.conditions
+        return [*self.tier_health.conditions, *self._held.conditions]
 
     def costly_conditions(self) -> Iterator[HealthCondition]:
         """Yield the store's damage, whether the disk "wears" (often damaged, or unchecked), and troubled indexes."""

@@ -86,6 +86,16 @@ def test_exact_also_after_cuts(tmp_path: Path, shape: str) -> None:
         check(log, range(-10, 260, 13))
 
 
+def test_the_size_of_the_older_records_is_right_to_a_block(tmp_path: Path) -> None:
+    with contextlib.closing(new_store(tmp_path / "store")) as store:
+        log = new_log(store)
+        fill(store, log, [[1_000 + at] for at in range(400)])
+        settle(store)
+        size = log.state.size_bytes
+        assert (log.bytes_before(1_000), log.bytes_before(1_400)) == (0, size)
+        assert 0.2 * size < log.bytes_before(1_100) <= 0.25 * size
+
+
 def test_the_first_record_at_an_offset_or_after_it_is_found_with_its_time(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store")) as store:
         log = new_log(store)

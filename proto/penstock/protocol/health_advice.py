@@ -597,6 +597,15 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "`penstock queue resume {queue}`. To drop the waiting jobs instead: `penstock queue purge {queue}`. If nobody "
         "needs the queue any more: `penstock queue delete {queue}`",
     ),
+    "RETENTION_HELD": ConditionText(
+        "nothing is lost, but these topics grow until the disks are full",
+        "`penstock topic describe {topic}` says which queue keeps each partition, and `penstock queue describe QUEUE` "
+        "where its jobs wait. Run more workers, retry or trim its dead letters, or send jobs with long delays to a "
+        "topic of their own. To drop the waiting jobs instead: `penstock queue purge QUEUE`. If nobody needs the queue "
+        "any more: `penstock queue delete QUEUE`",
+        one="records that a default retention would have deleted take {percent} % of the store of broker {node_id}. "
+        "Most are in partition {partition} of {topic!r}, which is kept {cause}",
+    ),
     "JOBS_VANISHED": ConditionText(
         "no worker gets these jobs, and they have no dead letters",
         "run more workers, or keep records longer with `penstock topic alter TOPIC --config retention_ms=MS`. If "

@@ -1,5 +1,6 @@
 """The operator's defaults reach every new topic of a user, and none that has a source."""
 
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -38,7 +39,7 @@ retention_bytes = 5000000
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
     ports = free_ports(3)
-    plan = make_plan(ports[:2], limits={"offsets_topic_partitions": 1})
+    plan = make_plan(ports[:2], limits={"offsets_topic_partitions": 1, "store_bytes": 100_000_000})
     plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[2]),))
     cluster = formatted(tmp_path_factory.mktemp("defaults"), plan)
     cluster._write_settings(plan.nodes[0])  # a start keeps what was added to this file
@@ -203,6 +204,21 @@ def test_the_dead_letters_of_a_group_end_the_default_retention_of_their_topic(ad
 
         consumer.process(bill, on_failure=DeadLetter("orders-dead"))
     assert (found(admin, "orders-dead"), defaults_of(admin, "orders")) == ((1, None, 9_000_000), BOTH)
+
+
+def test_health_names_a_queue_long_before_what_it_keeps_fills_the_store(admin: Admin, node: DevCluster) -> None:
+    def warnings() -> list[str]:
+        return [one.message for one in admin.health().warnings if one.reason == "RETENTION_HELD"]
+
+    admin.create_topic("clicks", 1)
+    admin.create_queue("tried-once", topics=["clicks"])
+    with Producer(node.plan.nodes[0].client) as producer:
+        for _ in range(12):
+            producer.send("clicks", os.urandom(1_000_000)).result()
+    wait_until(warnings)
+    assert "partition 0 of 'clicks', which is kept from offset 0: queue 'tried-once'" in warnings()[0]
+    admin.delete_queue("tried-once")
+    wait_until(lambda: not warnings())
 
 
 def test_the_minimum_follows_the_number_of_replicas() -> None:

@@ -19,6 +19,7 @@ SERVICES = (
     "health/spread.py",
     "health/cluster_health.py",
     "health/queue_health.py",
+    "health/held_records.py",
     "health/mirror_health.py",
     "health/tier_health.py",
     "health/location_health.py",
