@@ -109,6 +109,8 @@ class BlockingGroupPoller:
                 return record
             self._runtime.note_poll()
             self._run(soon(self._look_again))
+            if self._group.is_stopped:  # the next poll raises why
+                self.put_back()
             self.tell_changes()
             if not self._lookahead:
                 self._run(self._fill())

@@ -200,18 +200,22 @@ class UnreportedFailures:
                 silence(failed.future)  # last, as it then looks as if the program had asked
 
     def _count_futures(self) -> None:
-        """Stop waiting for the program to look at the futures."""
+        """Stop waiting for the program to look at the futures. An input that waits for one still lets it look."""
         self._find_dropped()
         futures, self._futures = self._futures, []
         seen = SeenErrors(futures)
         for failed, outputs in futures:
-            if not (failed.is_followed or seen.include(failed, outputs)):
-                outputs.lose(failed.error)
             if not (is_asked(failed.future) or outputs.is_reported):
                 self._unasked.add(failed.error)
-        for failed, outputs in futures:
-            outputs.futures = ()
-            silence(failed.future)
+        over = {
+            failed
+            for failed, outputs in futures
+            if failed.is_followed or seen.include(failed, outputs) or not outputs.has_input
+        }
+        for outputs in {outputs for _, outputs in futures}:
+            outputs.futures = [failed for failed in outputs.futures if failed not in over]
+        for failed in over:
+            silence(failed.future)  # last, as it then looks as if the program had asked
 
 
 def warn(text: str) -> None:

@@ -99,7 +99,7 @@ class Outputs:
     failed_after = 0
     """The number of the last Outputs that had begun when `failure`, or a later one, came."""
     unseen: PenstockError | None = None
-    """The first failure that the program has not seen, and has no future for, or one that it has ignored for long."""
+    """The first failure that the program has not seen, and has no future for."""
     futures: Sequence[FailedFuture] = ()
     """The failed futures that the program may still look at."""
     is_reported = False
@@ -121,6 +121,11 @@ class Outputs:
         self.watchers: tuple[Watcher, ...] = ()
         self.failure: PenstockError | None = None
         """The first failure of which no callback or waiting caller has heard at once."""
+
+    @property
+    def has_input(self) -> bool:
+        """Whether a consumer may still judge an input by these records."""
+        return not self.is_reported and bool(self.readers or self.sender.call)
 
     def enlist(self) -> None:
         """Tell the readers. A sender does so again after a seal, as they may have taken the outputs for finished."""
@@ -147,7 +152,8 @@ class Outputs:
         self._note(failed.error)
 
     def _note(self, error: PenstockError) -> None:
-        self.failure = self.failure or error
+        # A copy: the traceback of an error that is raised would keep the frames of all who share it.
+        self.failure = self.failure or type(error)(error.reason, error.message, error.metadata)
         for reader in self.readers:
             reader.failed[self] = None
 

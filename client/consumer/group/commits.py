@@ -129,6 +129,10 @@ class OffsetCommitter:
         self._queue.hold(seal() if offsets else 0, offsets, on_settled, transaction)
         if not self._watcher:
             self._release()
+        self.limit_wait()
+
+    def limit_wait(self) -> None:
+        """Let the commits that are held wait only a moment longer, if the member is handing over."""
         if self._watcher and self._deadline is None and self._dependencies.is_handing_over:
             self._deadline = self._session.loop.call_later(LAST_WAIT_MS / 1000, self._on_deadline)
 
@@ -161,14 +165,18 @@ class OffsetCommitter:
         return error
 
     def _on_deadline(self) -> None:
+        self._deadline = None
+        if not self._dependencies.is_handing_over:  # it has kept its partitions, or given them up already
+            return
         self._watcher.take_all()
         while (number := self._queue.first_held) is not None:
             if (awaited := self.outputs.first_awaited(number)) is None:
                 self._queue.release(self.stopped_by or self._failure(number))
             else:
-                text = f"nothing was committed, because {hindrance_of(awaited)}. The last records come again"
-                self._queue.release(RequestTimeoutError(Reason.NOT_SERVING, text))
-        self._deadline = None
+                text = (
+                    f"nothing was committed, because {hindrance_of(awaited)}. The next owner begins at the last commit"
+                )
+                self._queue.release(CommitFailedError(Reason.NOT_SERVING, text))
         self._has_work.set()
 
     def start_over(self, error: PenstockError) -> None:

@@ -115,6 +115,8 @@ class ConsumerGroupReader:
         self._last_poll_ms = 0
         self._unchecked_until_ms = 0
         """Until when iterating may hand out records without any other check."""
+        self._has_asked = False
+        """Whether `ask` was called since `goes_on` has last found failures of outputs."""
         self._own_notes: dict[TopicPartition, str] = {}
         """The last note of finished records that this member has made for each partition."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -239,6 +241,7 @@ class ConsumerGroupReader:
         self.outputs.asked = outputs.numbers.last
         if self.outputs.failed:
             self._commits.forgive()
+        self._has_asked = bool(self.outputs.failed)
         self.rebalances.asked()
         self._last_poll_ms = self.now_ms()
         self._core.asked(self._last_poll_ms)
@@ -251,8 +254,10 @@ class ConsumerGroupReader:
         """Return True if an iteration may take the next record at once. If not, it must call `ask` and wait first."""
         if self._session.clock.monotonic_ms() >= self._unchecked_until_ms or self.rebalances.is_pending:
             return False
-        if self.outputs.failed:
-            return False
+        if self.outputs.failed:  # only `ask` can forgive them, so it comes before each record
+            has_asked, self._has_asked = self._has_asked, False
+            if not has_asked or self.is_stopped:
+                return False
         self.positions.ask()
         self.outputs.asked = outputs.numbers.last
         return True
@@ -379,6 +384,7 @@ class ConsumerGroupReader:
         if error is not None:
             self._fetcher.errors.append(error)
         self._unchecked_until_ms = min(self._last_poll_ms + ASK_INTERVAL_MS, self._core.valid_until_ms)
+        self._commits.limit_wait()
         self._fetcher.wake()
         self._stream.poke()
         self._wake.set()

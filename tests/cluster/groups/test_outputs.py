@@ -12,6 +12,7 @@ from functools import partial
 import pytest
 
 from penstock.client import (
+    CommitFailedError,
     DeadLetter,
     Deduplicator,
     HandlerError,
@@ -28,7 +29,7 @@ from penstock.client.producer import lifecycle, losses, output_watcher
 from tests import relays
 from tests.names import new_name
 from tests.relays import ORDERS, soon
-from tests.waiting import until
+from tests.waiting import until, wait_until
 
 pytestmark = pytest.mark.long
 admin, invoices, orders = relays.admin, relays.invoices, relays.orders
@@ -119,6 +120,21 @@ async def test_a_rebalance_commits_no_order_whose_invoice_is_pending(admin, bill
                 await consumer.poll(timeout=0.05)
         assert await billing.committed() == 0
         invoices.answer_gate.set()
+
+
+async def test_a_commit_that_waits_does_not_hold_up_a_rebalance(admin, billing, invoices, waits, short_last_wait):
+    await admin.create_topic(other := new_name("other"), partitions=1)
+    async with billing(auto_commit=False) as consumer, Producer(invoices.bootstrap()) as producer:
+        await bill_the_first(consumer, producer)
+        committing = asyncio.create_task(consumer.commit())
+        await until(waits)
+        await consumer.subscribe([other])
+        with pytest.raises(CommitFailedError, match="not stored yet"):
+            await soon(committing)
+        assert await billing.committed() == 0
+        await producer.abandon()
+        with suppress(PenstockError):
+            await consumer.close()
 
 
 @pytest.mark.parametrize("by_hand", [True, False])
@@ -229,14 +245,44 @@ async def test_a_close_raises_the_failure_that_stops_its_commit(billing, invoice
     assert await billing.committed() == 0
 
 
-async def test_a_future_that_is_kept_and_ignored_stops_the_commit(billing, invoices, monkeypatch):
-    monkeypatch.setattr(losses, "WARN_AFTER_S", 0.05)
+@pytest.mark.parametrize("is_checked", [True, False])
+async def test_a_kept_future_holds_the_commits_until_it_is_checked_or_dropped_however_late(
+    billing, invoices, monkeypatch, caplog, is_checked
+):
+    monkeypatch.setattr(losses, "WARN_AFTER_S", 0)
     async with billing(auto_commit_interval_ms=1) as consumer, Producer(invoices.bootstrap()) as producer:
         kept = await producer.send("missing", (await anext(consumer)).value)
-        with pytest.raises(UnknownTopicError):
-            await soon(loop(consumer, lambda _: asyncio.sleep(0)))
-        assert kept.done()
-    assert await billing.committed() == 0
+        await anext(consumer)
+        await until(lambda: "gave up 1 record" in caplog.text and "not committed" in caplog.text)
+        assert await billing.committed() == 0
+        if is_checked:
+            assert isinstance(kept.exception(), UnknownTopicError)
+            await anext(consumer)
+            await until(billing.committed, lambda offset: offset == 2)
+        else:
+            del kept
+            with pytest.raises(UnknownTopicError):
+                await soon(loop(consumer, lambda _: asyncio.sleep(0)))
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+async def test_a_blocking_loop_with_a_backlog_goes_on_or_raises(billing, caplog, is_kept):
+    def program():
+        producer = blocking.Producer(billing.bootstrap)
+        with suppress(UnknownTopicError), producer, billing.blocking(auto_commit_interval_ms=1) as consumer:
+            records = iter(consumer)
+            kept = [producer.send("missing", next(records).value)][:is_kept]
+            next(records)
+            wait_until(lambda: "not committed" in caplog.text and (is_kept or consumer._runtime.group.is_stopped))
+            if is_kept:
+                assert [next(records).offset for _ in range(3)] == [2, 3, 4]
+                assert kept[0].exception()
+            else:
+                with pytest.raises(UnknownTopicError, match="has failed"):
+                    next(records)
+                assert next(iter(consumer)).offset == 0
+
+    await soon(asyncio.to_thread(program))
 
 
 @pytest.mark.parametrize("seen_by", ["flush", "future", "callback", "await"])
