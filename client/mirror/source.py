@@ -34,7 +34,7 @@ class SourceTopic:
     notes: Sequence[str] = ()
     """A sentence for each of its settings that cannot be copied unchanged."""
     problem: str = ""
-    """Why its settings cannot be read or taken, as a part of a sentence. If this is set, `config` is meaningless."""
+    """Why its settings cannot be read, as a part of a sentence. If this is set, `config` is meaningless."""
     is_of_service: bool = False
     """The topic holds the state of a service that belongs to the source, and is copied only on request."""
     lineage: TopicLineage = NO_LINEAGE

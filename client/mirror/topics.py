@@ -37,7 +37,7 @@ from penstock.protocol.mirror_setting import (
     MirrorOrigin,
     MirrorSetting,
 )
-from penstock.protocol.retention_limits import UNCONFIRMED_LOSS, loses_events
+from penstock.protocol.retention_limits import WRONG_STATES, loses_events
 from penstock.protocol.retention_pause import RETENTION_PAUSED
 from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
@@ -269,7 +269,7 @@ def plan_topics(
     renamed_to = {new: old for old, new in selection.renames.items()}
     plans = []
     for source_name in sorted(filter(selection.wants, cluster.topics.keys() | already_copied)):
-        name, source = selection.name_here(source_name), _with_its_events(cluster.topics.get(source_name), selection)
+        name, source = selection.name_here(source_name), _with_spared_note(cluster.topics.get(source_name), selection)
         here = present.get(name)
         if here is not None and source_name in already_copied:
             stop = stop_of_topic(cluster, origins[name])
@@ -291,13 +291,30 @@ def plan_topics(
     return sorted(plans, key=lambda plan: plan.name)
 
 
-def _with_its_events(source: SourceTopic | None, selection: TopicSelection) -> SourceTopic | None:
-    """Give an event store a problem if the operator's settings would take records from its copy, unconfirmed."""
-    if source is None or source.problem or not (source.config.key_index and selection.config):
+def _with_spared_note(source: SourceTopic | None, selection: TopicSelection) -> SourceTopic | None:
+    if source is None or not (spared := _spared_settings(source, selection)):
         return source
-    present, planned = _settings(source.config), _settings(config_of(source, selection, 1))
-    is_refused = not selection.may_lose_events and loses_events(present, planned)
-    return replace(source, problem=UNCONFIRMED_LOSS) if is_refused else source
+    note = (
+        f"it has key_index, so it does not get {', '.join(spared)} from --config: {WRONG_STATES}. --yes overrides this"
+    )
+    return replace(source, notes=[*source.notes, note])
+
+
+def _spared_settings(source: SourceTopic, selection: TopicSelection) -> list[str]:
+    """Return the operator's settings that the copy of an event store does not get, since they would take records."""
+    if selection.may_lose_events or source.problem or not source.config.key_index:
+        return []
+    present = _settings(source.config)
+    return [name for name, value in selection.config.items() if loses_events(present, _changed(source, name, value))]
+
+
+def _changed(source: SourceTopic, name: str, value: ConfigValue) -> dict[str, object]:
+    config, change = pb.TopicConfig(), config_message({name: value})
+    config.CopyFrom(source.config)
+    for changed, _ in change.ListFields():
+        config.ClearField(changed.name)
+    config.MergeFrom(change)
+    return _settings(config)
 
 
 def _settings(config: pb.TopicConfig) -> dict[str, object]:
@@ -401,7 +418,8 @@ def config_of(
     source: SourceTopic, selection: TopicSelection, replication_factor: int, *, can_tier: bool = False
 ) -> pb.TopicConfig:
     """Return the settings of a copy, without `mirror`. `can_tier`: the target can keep copies in a tier."""
-    asked = letter_topics.changes_for(source.name, selection.config)
+    given, spared = letter_topics.changes_for(source.name, selection.config), _spared_settings(source, selection)
+    asked = {name: value for name, value in given.items() if name not in spared}
     config, changes = pb.TopicConfig(), config_message(asked)
     config.CopyFrom(source.config)
     config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]

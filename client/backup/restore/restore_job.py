@@ -73,7 +73,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
-from penstock.protocol.retention_limits import UNCONFIRMED_LOSS, loses_events
+from penstock.protocol.retention_limits import WRONG_STATES, loses_events
 from penstock.protocol.retention_pause import RetentionPause
 from penstock.protocol.topology import ClusterTopology
 from penstock.protocol.wording import some
@@ -601,7 +601,8 @@ def _check_events(target: TopicToRestore, planned: TopicDescription, options: Re
     settings = asdict(planned.config)
     saved = {**settings, "key_index": False, **target.topic.config}  # a backup leaves key_index out if it is off
     if options.config and not options.may_lose_events and loses_events(saved, settings):
-        raise BackupError(f"topic {target.name}: {UNCONFIRMED_LOSS}")
+        text = f"it has key_index, and --config would delete or compact its records, so that {WRONG_STATES}"
+        raise BackupError(f"topic {target.name}: {text}. Confirm with --yes")
 
 
 def _lifted_notes(target: TopicToRestore, created: TopicDescription) -> list[str]:

@@ -46,9 +46,6 @@ class RetentionLimits(NamedTuple):
 
 WRONG_STATES = "programs that replay a key's records may get a wrong state"
 """Why the records of an event store are needed, whoever has read them."""
-UNCONFIRMED_LOSS = (
-    f"it has key_index, and --config would delete or compact its records, so that {WRONG_STATES}. Confirm with --yes"
-)
 
 
 def is_event_store(settings: Mapping[str, Any]) -> bool:

@@ -208,20 +208,36 @@ def test_a_copy_follows_key_index_and_older_nodes_are_not_asked_to_reset_it():
         assert ("key_index" in resets_for(config_message({}), present)) == is_set
 
 
-@pytest.mark.parametrize("config", [{"cleanup_policy": "compact"}, {"retention_ms": "7d", "key_index": "false"}])
-def test_settings_that_take_records_from_an_event_store_must_be_confirmed(config):
-    topics = [source_topic(name, key_index=True) for name in ("copied", "events")]
+@pytest.mark.parametrize(
+    "losing",
+    [
+        {"cleanup_policy": "compact"},
+        {"retention_ms": "7d"},
+        {"retention_bytes": "1000000", "finished_retention_ms": "1h"},
+    ],
+    ids="+".join,
+)
+@pytest.mark.parametrize("harmless", [{}, {"max_batch_bytes": "100000", "key_index": "false"}], ids="+".join)
+def test_an_event_store_is_copied_without_unconfirmed_settings_that_take_its_records(losing, harmless):
+    topics = [source_topic(name, key_index=True, retention_ms="30d") for name in ("copied", "events")]
     topics += [source_topic("log"), source_topic("table", key_index=True, cleanup_policy="compact")]
     cluster = SourceCluster("old", {topic.name: topic for topic in topics})
-    plans = plan_topics(cluster, {"copied": copy_of("copied")}, TopicSelection(config=config))
-    assert [(plan.action.name, "--yes" in plan.source.problem) for plan in plans] == [
-        ("CONTINUE", True),
-        ("WAIT", True),
-        ("CREATE", False),
-        ("CREATE", False),
-    ]
-    for chosen in ({"config": config, "may_lose_events": True}, {"config": {"max_batch_bytes": "100000"}}):
-        assert {action for _, action, _ in planned(cluster, **chosen)} == {"CREATE"}
+    asked, confirmed = (TopicSelection(config=losing | harmless, may_lose_events=yes) for yes in (False, True))
+    plans = plan_topics(cluster, {"copied": copy_of("copied")}, asked)
+    assert [(plan.action.name, plan.source.problem) for plan in plans] == [("CONTINUE", ""), *[("CREATE", "")] * 3]
+    for plan in plans:
+        is_spared = plan.name in {"copied", "events"}
+        expected = TopicSelection(config=harmless) if is_spared else confirmed
+        assert config_of(plan.source, asked, 3) == config_of(plan.source, expected, 3)
+        assert ["--yes" in note and ", ".join(losing) in note for note in plan.source.notes] == [True] * is_spared
+    assert config_of(topics[0], confirmed, 3) != config_of(topics[0], asked, 3)
+    assert not any(plan.source.notes for plan in plan_topics(cluster, {}, confirmed))
+
+
+def test_an_event_store_gets_a_longer_retention_beside_a_limit_that_it_is_spared():
+    events = source_topic("events", key_index=True, retention_ms="30d")
+    config = config_of(events, TopicSelection(config={"retention_ms": "90d", "retention_bytes": "1000000"}), 3)
+    assert (config.retention_time.ToTimedelta().days, config.retention_bytes) == (90, 0)
 
 
 def test_a_default_retention_stays_one_in_a_mirror_unless_the_operator_names_it() -> None:
