@@ -247,10 +247,13 @@ class SchemaRegistrar:
         """Return what keeps a schema from being registered, and the compatibility level. Raises INVALID_SCHEMA.
 
         `only`: compare with this version alone, which must exist. LATEST: with the latest one, if there is one.
+        If nobody has named a level, LATEST stands for all versions: Confluent's tools ask so before they register.
         """
         _check_size(asked.draft)
         references = await self.read(lambda registry: resolve(registry, asked.draft))
         level = compatibility_of(self.registry, asked.subject)
+        if only == LATEST and not named_compatibility(self.registry, asked.subject):
+            only = None
         if only is None and await self.find(asked) is not None:  # to register it again would succeed
             return [], level
         try:

@@ -99,6 +99,16 @@ async def test_by_default_a_schema_must_read_all_earlier_versions(node: SchemaNo
     assert await node.register("a", record("x", "y")) == (3, 3)
 
 
+async def test_a_check_with_the_latest_version_agrees_with_the_default_level(node: SchemaNode) -> None:
+    await node.register("a", record("x"))
+    await node.register("a", record("x", "y="))
+    asked = SchemaRegistration("a", SubmittedSchema(v1.SCHEMA_TYPE_AVRO, record("x", "y")))
+    assert [problem.version for problem in (await node.registrar.check(asked, only=registry.LATEST))[0]] == [1]
+    assert (await node.registrar.check(asked, only=2))[0] == []
+    await node.configure("a", compatibility=v1.COMPATIBILITY_BACKWARD_TRANSITIVE)
+    assert (await node.registrar.check(asked, only=registry.LATEST))[0] == []  # as in Confluent's registry
+
+
 async def test_a_version_that_the_former_default_has_let_in_stays_accepted(node: SchemaNode) -> None:
     await node.configure(compatibility=v1.COMPATIBILITY_BACKWARD)
     texts = [record("x"), record("x", "y="), record("x", "y")]
