@@ -169,6 +169,12 @@ def test_the_next_user_of_a_name_gets_no_right_of_the_last(capsys: Output) -> No
     told(capsys, "acl", "remove", "*", "--read", "topic:menu", "--yes", code=1)
 
 
+def test_a_mistyped_removal_fails_also_for_somebody_who_logs_in_by_certificate(capsys: Output) -> None:
+    told(capsys, "acl", "add", "courier", "--read", "topic:parcels")
+    assert told(capsys, "acl", "remove", "courier", "--read", "topic:parcel", "--yes", code=1)["removed"] == []
+    assert len(told(capsys, "acl", "remove", "courier", "--yes")["removed"]) == 1
+
+
 def test_only_penstocks_spelling_of_read_on_the_cluster_shows_the_hashes(capsys: Output) -> None:
     told(capsys, "acl", "add", "--allow-principal", "User:viewer", "--operation", "Read", "--cluster")
     told(capsys, "acl", "check", "viewer", "read-users", "cluster", code=1)

@@ -417,10 +417,12 @@ async def _knows_read_users(admin: Admin) -> bool:
 
 
 async def _are_no_users(admin: Admin, principals: Sequence[str]) -> bool:
-    """Return whether there are principals, and each could be a user that was deleted."""
+    """Return whether there are principals, and each could be a deleted user: it is no user, and is allowed nothing."""
     if not principals or any(who in _EVERYBODY or not who.startswith("User:") for who in principals):
         return False
-    return {f"User:{user.name}" for user in await admin.list_users()}.isdisjoint(principals)
+    known = {f"User:{user.name}" for user in await admin.list_users()}
+    known |= {acl.principal for acl in await admin.list_acls(AclFilter(denies=False))}  # such as by a certificate
+    return known.isdisjoint(principals)
 
 
 def _why(acl: Acl | None, *, administrator: bool) -> str:
