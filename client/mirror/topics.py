@@ -312,7 +312,7 @@ def _changed(source: SourceTopic, name: str, value: ConfigValue) -> dict[str, ob
     config, change = pb.TopicConfig(), config_message({name: value})
     config.CopyFrom(source.config)
     for changed, _ in change.ListFields():
-        config.ClearField(changed.name)
+        config.ClearField(changed.name)  # type: ignore[arg-type]  # the name of a field
     config.MergeFrom(change)
     return _settings(config)
 
