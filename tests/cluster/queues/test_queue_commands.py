@@ -471,8 +471,9 @@ def test_finished_records_go_on_request_and_describe_says_what_keeps_the_rest(ad
 def test_commands_that_can_let_records_go_say_so(admin, jobs, shell):
     jobs.create(admin, 1)
     forget = "reset", "--topic", jobs.topic, "--forget"
+    warning = "finished_retention_ms or a default retention deletes"
     for verb, *options in (("purge",), ("reset", "--to", "latest"), forget, ("delete",)):
-        assert "finished_retention_ms deletes" in shell.refusal("queue", verb, jobs.queue, *options, code=2)
+        assert warning in shell.refusal("queue", verb, jobs.queue, *options, code=2)
 
 
 def test_a_named_topic_can_be_named_again_but_not_left_while_its_letters_wait(admin, jobs, shell):
