@@ -264,7 +264,8 @@ class QueueChanges:
         if count := (await self._router.describe(name, deadline_s - loop_s())).summary.counts.open:
             text = f"queue {name!r} has {counted(count, 'open job')}, and its order can change only while it has none"
             listing = command_line("penstock queue leases", name, options="--all")
-            raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: let them finish, or drop them. `{listing}` lists them")
+            advice = "let its workers run it empty, since a pause or a stop leaves open the jobs that they put back"
+            raise PenstockError(Reason.QUEUE_IN_USE, f"{text}: {advice}. `{listing}` lists the open jobs")
 
     async def _check_letters_unneeded(self, name: str, deadline_s: float) -> None:
         """Refuse to leave a dead-letter topic whose letters wait, or have the content of jobs (rule 81)."""

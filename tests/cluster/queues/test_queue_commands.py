@@ -490,7 +490,9 @@ def test_a_queue_becomes_ordered_while_no_job_is_open_and_repeats_none(admin, jo
         for value in (b"first", b"second", b"third"):
             producer.send(jobs.topic, value, key=b"ada")
     first = jobs.take(1)
-    assert "has 1 open job" in shell.run("queue", "alter", jobs.queue, "--ordered", code=1).err
+    refusal = shell.run("queue", "alter", jobs.queue, "--ordered", code=1).err
+    assert "has 1 open job" in refusal
+    assert "let its workers run it empty" in refusal
     jobs.settle(first)
     assert shell("queue", "alter", jobs.queue, "--ordered")["settings"]["ordered"]
     request = TakeRequest(queue=jobs.queue, topics=[jobs.topic], max_jobs=10)
