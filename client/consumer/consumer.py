@@ -402,8 +402,8 @@ class Consumer(ConsumerBase[V, K]):
         - `cancel_lost`: cancel asynchronous handlers of partitions that were lost.
         - `tracing`: make a span of OpenTelemetry for each call, which continues the record's trace (docs/tracing.md).
         - `job_timeout_ms`: how long the handler of a queue's job may take. Then a coroutine is cancelled, and the
-          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long. The default
-          is 5 minutes (`max_poll_interval_ms`) plus one lease.
+          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long, unless it
+          holds its key. The default is 5 minutes (`max_poll_interval_ms`) plus one lease.
         - `stop_timeout_ms`: how long running handlers may go on when process() ends. Then coroutines are cancelled,
           threads are left behind, and their records come again. The default is 25,000 with a queue, else no limit.
         - `context`: each "call" of the handler has its own copy of the context. With "worker", each of the

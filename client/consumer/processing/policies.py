@@ -7,7 +7,7 @@ fails.
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias, TypeGuard
 
 from penstock.client.checks import shortened
 from penstock.client.consumer.callables import check_runs
@@ -167,13 +167,18 @@ def for_queue(policy: Policy | None) -> Policy:
     return replace(policy, backoff_ms=min(QUEUE_BACKOFF_MS, most_ms), max_backoff_ms=most_ms)
 
 
+def names_attempts(policy: Policy) -> TypeGuard[Retry]:
+    """Return whether the program has named a number of attempts."""
+    return isinstance(policy, Retry) and not isinstance(policy.attempts, _Default)
+
+
 def is_last_attempt(policy: Policy, attempts: int, max_deliveries: int) -> bool:
     """Return whether the worker gives up a job that has failed so often, because the program has named a number.
 
     The queue would not: it may have more deliveries, or hold the job's key. A `then` has its turn until the queue's
     `max_deliveries`, since Stop() puts the job back, and a timeout does not ask the policy.
     """
-    if not isinstance(policy, Retry) or isinstance(policy.attempts, _Default):
+    if not names_attempts(policy):
         return False
     return attempts >= policy.attempts and (isinstance(policy.then, DefaultEnd) or attempts >= max_deliveries)
 

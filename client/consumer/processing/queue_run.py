@@ -22,6 +22,7 @@ import logging
 import random
 import sys
 import traceback
+from contextvars import Context
 from enum import IntEnum
 
 from penstock.client.checks import between, invalid
@@ -44,6 +45,7 @@ from penstock.client.consumer.processing.policies import (
     end_of,
     for_queue,
     is_last_attempt,
+    names_attempts,
     reason_of,
 )
 from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, NEVER_MS, UNTOUCHED
@@ -76,12 +78,12 @@ _LOG = logging.getLogger("penstock.client")
 
 def needs_of(config: QueueConfig, policy: Policy) -> QueueNeeds:
     """Return what a worker with this failure policy needs. Raises InvalidRequestError if no queue can offer it."""
-    needs = config.needs
+    needs, end = config.needs, end_of(policy)
     if isinstance(policy, Retry):
         between("for a queue, attempts", policy.attempts, 1, limits.MAX_DELIVERIES)
         between("for a queue, max_backoff_ms", policy.max_backoff_ms, 0, limits.MAX_JOB_DELAY_MS)
-        needs = needs._replace(deliveries=policy.attempts)
-    end = end_of(policy)
+        if names_attempts(policy) or not isinstance(end, DefaultEnd):  # else the queue decides
+            needs = needs._replace(deliveries=policy.attempts)
     if isinstance(end, DeadLetter):
         if end.producer is not None:
             raise invalid("the cluster writes the dead letters of a queue: leave out the producer of DeadLetter")
@@ -120,8 +122,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         if config.commit_interval_ms != ProcessConfig().commit_interval_ms:
             raise invalid("commit_interval_ms cannot be set for a queue: each job is settled when its handler ends")
         self._policy = for_queue(config.on_failure)
-        self._needs = reader.config.needs if config.on_failure is None else needs_of(reader.config, self._policy)
-        self._needs = self._needs._replace(may_alter=config.alter_queue)
+        self._needs = needs_of(reader.config, self._policy)._replace(may_alter=config.alter_queue)
         super().__init__(config, calls, reader.now_ms, TURN_MS, reader.lock)
         self._reader = reader
         self._core = reader.core
@@ -155,6 +156,19 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def deadline_ms(self, lease: Lease) -> int | None:
         """See JobHandlers."""
         return lease.began_ms + self._timeout_ms(lease) if lease in self._running else None
+
+    def on_blocked(self, task: "asyncio.Task[object]", blocked_ms: int) -> None:
+        """See JobHandlers. While one handler blocks within its time, that of the others stands still.
+
+        Otherwise handlers that block in turn would all exceed the limit, in each attempt, with their work done.
+        """
+        running = self._running.copy()
+        job = next((one.record for one in running.values() if one.task is task), None) or _input_in(task.get_context())
+        if not isinstance(job, Job) or self._now_ms() >= (self.deadline_ms(job.lease) or 0):
+            return
+        for lease in running:
+            if lease is not job.lease:
+                lease.postpone(blocked_ms)
 
     def on_jobs(self) -> None:
         """See JobHandlers."""
@@ -307,13 +321,13 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         else:
             self.counters.dead_lettered += 1
             settle(lease, GIVE_UP, now_ms, 0, reason_of(failure))
-            _log_failure(failure, f"given up, for the dead-letter topic {action.topic!r}", is_given_up=True)
+            _log_failure(failure, f"given up, for the dead-letter topic {action.topic!r}", is_error=True)
 
     def _retry(self, job: Job, failure: Failure, delay_ms: int) -> None:
         outcome, is_given_up = self._settle_failed(job.lease, delay_ms, reason_of(failure))
         self.counters.dead_lettered += is_given_up
         self.counters.retried += not is_given_up
-        _log_failure(failure, outcome, is_given_up=is_given_up)
+        _log_failure(failure, outcome, is_error=is_given_up)
 
     def _stop_at(self, job: Job, failure: Failure) -> None:
         """End the run. The job is not lost for that, whatever the policy.
@@ -336,7 +350,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         else:
             self._reader.settle(lease, AGAIN, now_ms, 0, limits.UNSETTLED_REASON)
         if must_log:
-            _log_failure(failure, outcome, is_given_up=is_given_up and is_held)
+            _log_failure(failure, outcome, is_error=is_given_up and is_held)
         self._fail(stopped_at(failure, ""))
 
     def _settle_failed(self, lease: Lease, delay_ms: int, reason: str) -> tuple[str, bool]:
@@ -357,6 +371,10 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _is_last(self, lease: Lease) -> bool:
         """Return whether the job is given up if this attempt fails."""
         return lease.is_last or is_last_attempt(self._policy, lease.attempts, self._reader.max_deliveries)
+
+    def _holds_key(self, lease: Lease) -> bool:
+        """Return whether neither the queue nor the program has asked for this job to be given up (rule 51)."""
+        return lease.holds_key and not names_attempts(self._policy)
 
     def _would_be_dropped(self, lease: Lease) -> bool:
         """Return whether a failure must not count, because a node of 0.21 would drop the job in the end.
@@ -394,8 +412,10 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
             is_given_up = self._is_last(lease) and not is_kept
             outcome = "it is cancelled, and the job is " + ("given up" if is_given_up else "put back")
         else:
-            end = "keeps its job" if is_kept else f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
-            outcome = f"it cannot be cancelled, and {end}"
+            given_up = f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
+            outcome = (
+                f"it cannot be cancelled, and {'keeps its job' if is_kept or self._holds_key(lease) else given_up}"
+            )
         _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, outcome)
 
     def _on_hung(self, lease: Lease, attempt: _JobAttempt) -> None:
@@ -406,16 +426,23 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         attempt.lateness, job = _Lateness.HUNG, attempt.record
         text = f"{TOO_LONG}, and had not ended after {HUNG_TIMEOUTS * self._timeout_ms(lease) / 1000:g} s"
         failure = Failure(job, TimeoutError(text), job.lease.attempts, "handle")
+        is_error = False
         if lease.is_settled or lease.is_lost:
             outcome = "after it was settled or lost"
         elif not self._reader.has_dead_letter_topic:
             lease.extend_until_ms = NEVER_MS
             outcome = f"still leased, and {NOT_GIVEN_UP}"
+        elif self._holds_key(lease):  # the thread could still write after the next job of its key
+            lease.extend_until_ms = NEVER_MS
+            outcome, is_error = (
+                "still leased, and its key waits until the handler ends or this worker is restarted",
+                True,
+            )
         else:
             self.counters.dead_lettered += 1
             self._reader.settle(lease, GIVE_UP, self._reader.now_ms(), 0, text)
-            outcome = "given up"
-        _log_failure(failure, outcome, is_given_up=outcome == "given up")
+            outcome, is_error = "given up", True
+        _log_failure(failure, outcome, is_error=is_error)
         hung = sum(one.lateness is _Lateness.HUNG for one in self._running.values())
         if 2 * hung > (concurrency := self._config.concurrency):
             self._fail(stopped_at(failure, f"{hung} of {concurrency} handlers hang: start the program again"))
@@ -459,6 +486,11 @@ def current_job() -> Job:
     return job
 
 
+def _input_in(context: Context) -> object:
+    """Return what the handler works on that has this context, or has passed it on to a task."""
+    return getattr(context.get(senders.current), "input", None)
+
+
 def _exit_caused_by(job: Job) -> SystemExit | None:
     """Return the exception if asyncio.run is cancelling all tasks because a task of this handler has called sys.exit.
 
@@ -471,11 +503,11 @@ def _exit_caused_by(job: Job) -> SystemExit | None:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     for frame in frames:
         if isinstance(step := frame.f_locals.get("self"), asyncio.Handle):
-            return error if getattr(step.get_context().get(senders.current), "input", None) is job else None
+            return error if _input_in(step.get_context()) is job else None
     return error if error.code and any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames) else None
 
 
-def _log_failure(failure: Failure, outcome: str, *, is_given_up: bool = False) -> None:
-    """Log a failure, as an error if the job is given up."""
-    level = logging.ERROR if is_given_up else logging.WARNING
+def _log_failure(failure: Failure, outcome: str, *, is_error: bool = False) -> None:
+    """Log a failure. It is an error if the job does not come again by itself."""
+    level = logging.ERROR if is_error else logging.WARNING
     _LOG.log(level, "%s: %s", outcome, HandlerError(failure), exc_info=failure.error)

@@ -18,6 +18,7 @@ class Lease:
         "began_ms",
         "duration_ms",
         "extend_until_ms",
+        "holds_key",
         "is_at_limit",
         "is_declined",
         "is_extending",
@@ -47,14 +48,15 @@ class Lease:
         self.until_ms = until_ms
         """Nobody else has the job before this time."""
         self.began_ms = 0
-        """When the worker has started the job."""
+        """When the worker has started the job, plus the time for which it was postponed."""
         self.outputs_after = 0
         """What is sent for the job has Outputs with higher numbers."""
         self.attempts = 1
         """The job's deliveries, without those that were lost: whose lease ran out, or whose worker closed."""
+        self.holds_key = False
+        """The job has a key in an ordered queue, and no failed attempt makes that queue give it up (rule 51)."""
         self.is_last = False
-        """This is the last attempt: the queue gives the job up if it is put back as failed. A job that holds its key in
-        an ordered queue has none."""
+        """This is the last attempt: the queue gives the job up if it is put back as failed."""
         self.is_at_limit = False
         """The job has had `max_deliveries` or more, so the queue may give it up if this one is lost. For a job
         that holds its key, only lost deliveries count."""
@@ -75,6 +77,12 @@ class Lease:
     def note_extended(self, sent_ms: int) -> None:
         """Note that an extension which was sent at this time has succeeded. Any thread may call it."""
         self.until_ms = max(self.until_ms, held_until_ms(sent_ms, self.duration_ms))
+
+    def postpone(self, by_ms: int) -> None:
+        """Let time in which the job's handler could not run not count against its limits. Any thread may call it."""
+        self.began_ms += by_ms
+        if self.extend_until_ms is not None:
+            self.extend_until_ms += by_ms
 
     def is_due(self, now_ms: int) -> bool:
         """Return whether to extend the lease. That is needed when half is left, and from 3/5 on it shares a call."""
@@ -108,7 +116,7 @@ def jobs_of(queue: str, response: pb.TakeResponse, sent_ms: int, owner: str) -> 
     """Return the jobs in the response to a Take that was sent at `sent_ms`."""
     duration_ms = response.lease.ToMilliseconds()
     until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
-    jobs, most = list[Job](), response.max_deliveries
+    jobs, most, holds_keys = list[Job](), response.max_deliveries, response.holds_keys
     for message in response.jobs:
         has_field, location, time_ms = message.HasField, (message.topic, message.partition, message.offset), NO_TIME_MS
         if has_field("time"):
@@ -120,9 +128,10 @@ def jobs_of(queue: str, response: pb.TakeResponse, sent_ms: int, owner: str) -> 
         job: Job = tuple.__new__(Job, (*location, time_ms, key, value, headers, NO_LEADER_EPOCH))
         deliveries = job.deliveries = message.deliveries
         lease = job.lease = Lease(queue, message.receipt, location, owner, duration_ms, until_ms)
+        lease.holds_key = holds_keys and key is not None
         if deliveries > 1 or most == 1:
             lease.attempts = deliveries - message.lost_deliveries
-            if response.holds_keys and key is not None:
+            if lease.holds_key:
                 lease.is_at_limit = most <= message.lost_deliveries + 1
             else:
                 lease.is_last, lease.is_at_limit = 0 < most <= lease.attempts, 0 < most <= deliveries

@@ -97,6 +97,9 @@ class JobHandlers(Protocol):
     def deadline_ms(self, lease: Lease) -> int | None:
         """Return when the job's handler will have run for too long, or None if none runs. Any thread may ask."""
 
+    def on_blocked(self, task: "asyncio.Task[object]", blocked_ms: int) -> None:
+        """Note that this task has blocked the event loop for so much longer. Another thread calls it."""
+
     def on_jobs(self) -> None:
         """Note that jobs can be started."""
 
@@ -212,6 +215,7 @@ class QueueReader:
             self._settle_timeout_ms,
             self._coordinator.addresses,
             self._renew_until_ms,
+            self._on_blocked,
             self._on_results_of_watchdog,
         )
         self._watchdog = self._context.copy().run(LeaseWatchdog, worker, self._session)
@@ -220,6 +224,10 @@ class QueueReader:
         """Return until when the watchdog extends a lease. A blocked loop cancels no handler, so the lease must end."""
         handlers = self._handlers
         return (handlers and handlers.deadline_ms(lease)) or lease.extend_until_ms or 0
+
+    def _on_blocked(self, task: "asyncio.Task[object]", blocked_ms: int) -> None:
+        if (handlers := self._handlers) is not None:
+            handlers.on_blocked(task, blocked_ms)
 
     async def finish(self, *, is_orderly: bool = False) -> None:
         """First half of closing: put back all jobs, and send the settlements. See ConsumerRuntime.finish."""

@@ -42,6 +42,8 @@ class WatchedWorker(NamedTuple):
     """Returns the nodes to call, the best first."""
     renew_until_ms: Callable[[Lease], int]
     """Returns the time after which the thread no longer extends a lease."""
+    on_blocked: Callable[["asyncio.Task[object]", int], None]
+    """Is told the task that blocks the loop, and the milliseconds since the thread last looked."""
     on_results: Callable[[Sequence[Settlement], Sequence[int], int, int], None]
     """Is called on the event loop with settlements, their results, and the times of the call and of its answer."""
 
@@ -82,12 +84,17 @@ class LeaseWatchdog:
     # -- in the thread
 
     def _run(self) -> None:
-        while not (self._goes_on.acquire(timeout=self._interval_s()) or self._session.loop.is_closed()):
+        loop, now_ms = self._session.loop, self._session.clock.monotonic_ms
+        looked_ms = now_ms()
+        while not (self._goes_on.acquire(timeout=self._interval_s()) or loop.is_closed()):
             self._looks += 1
+            former_ms, looked_ms = looked_ms, now_ms()
             if self._looks < BLOCKED_LOOKS:
                 self._answered.clear()
                 self._failures = 0
             else:
+                if (task := asyncio.current_task(loop)) is not None:
+                    self._worker.on_blocked(task, looked_ms - former_ms)
                 self._stand_in()
         green.end_hub()
 

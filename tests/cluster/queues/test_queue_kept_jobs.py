@@ -55,6 +55,7 @@ async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, s
     ("named", "attempts", "settings"),
     [
         ({}, 7, {"max_deliveries": 7}),
+        ({}, 3, {"max_deliveries": 3}),
         ({"attempts": 2}, 2, {}),
         ({"attempts": 5}, 5, {}),
         ({"attempts": 2}, 2, {"ordered": True}),
@@ -94,6 +95,32 @@ async def test_named_attempts_end_a_job_that_holds_its_key_and_stops_each_worker
             with pytest.raises(HandlerError):
                 await consumer.process(fail, on_failure=Retry(attempts=2, then=Stop()))
         await queue.until(given_up=1, open=0)
+
+
+async def test_a_thread_that_hangs_holds_its_key(node, threads, caplog):  # noqa: F811
+    def store(job):
+        threads(job)
+        stored.append(job.value)
+
+    stored = []
+    async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
+        await queue.send(b"hangs", b"newer", key=b"ada")
+        running = asyncio.create_task(process_until(queue, consumer, store, {"done": 3}, job_timeout_ms=100))
+        await until(lambda: "had not ended after" in caplog.text)
+        await queue.send(b"other", key=b"bob")
+        await until(lambda: b"other" in stored)
+        await queue.until(given_up=0, leased=1, done=1)
+        threads.go_on.set()
+        await running
+    assert stored == [b"other", b"hangs", b"newer"]
+
+
+@pytest.mark.parametrize(("key", "policy"), [(None, None), (b"ada", Retry(attempts=3))])
+async def test_a_thread_that_hangs_without_holding_a_key_is_given_up(node, threads, key, policy):  # noqa: F811
+    async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
+        await queue.send(b"hangs", b"newer", key=key)
+        counts = {"done": 1, "given_up": 1}
+        await process_until(queue, consumer, threads, counts, job_timeout_ms=100, on_failure=policy)
 
 
 async def test_a_job_that_stops_its_worker_again_waits(node):

@@ -8,6 +8,7 @@ from contextlib import nullcontext
 import pytest
 
 from penstock.client import InvalidRequestError, Job, LeaseLostError, Retry, Skip, blocking
+from penstock.client.consumer.processing.queue_run import LOOK_S
 from tests.cluster.queues.queueing import GIVE_UP, PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, poll_exactly, process_until, told, worker
 from tests.waiting import until
@@ -237,6 +238,54 @@ async def test_the_job_of_a_worker_that_stays_blocked_comes_again(calm_cluster, 
             (again,) = await queue.take_exactly(1)
             assert again.deliveries == job.deliveries + 1
         await queue.until(done=1, open=0)  # the late result counts, and the worker's commit has raised nothing
+
+
+@pytest.mark.parametrize("blocker", ["handler", "its task"])
+async def test_a_handler_has_its_whole_time_although_others_block_the_loop(calm_cluster, monkeypatch, blocker):
+    async def block(job):
+        threading.Event().wait(1)
+        done.append(job.offset)
+
+    async def work():
+        async def handle(job):
+            await all_begun.wait()
+            await (block(job) if blocker == "handler" else asyncio.create_task(block(job)))
+            await asyncio.sleep(2 * LOOK_S)  # the limit is checked meanwhile
+            consumer.stop()
+
+        all_begun = asyncio.Barrier(4)
+        async with worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+            return await consumer.process(handle, job_timeout_ms=3_900)
+
+    monkeypatch.setattr("penstock.client.consumer.queue.watchdog.LONGEST_LOOK_MS", 20)
+    done = []
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(*numbers(4))
+        statistics = await asyncio.to_thread(asyncio.run, asyncio.wait_for(work(), PATIENCE_S))
+        assert (sorted(done), statistics.processed) == ([0, 1, 2, 3], 4)
+        await queue.until(done=4, open=0)
+
+
+async def test_a_handler_that_blocks_for_ever_keeps_no_other_job_for_ever(calm_cluster):
+    async def work():
+        async def handle(job):
+            await all_begun.wait()
+            go_on.wait(2 * PATIENCE_S)
+            consumer.stop()
+
+        all_begun = asyncio.Barrier(2)
+        async with worker(queue, lease_ms=1_000) as consumer:
+            await consumer.process(handle, job_timeout_ms=1_000)
+
+    go_on = threading.Event()
+    async with raw_queue(calm_cluster) as queue:
+        await queue.send(*numbers(2))
+        running = asyncio.create_task(asyncio.to_thread(asyncio.run, work()))
+        try:
+            await queue.until(expired=2)
+        finally:
+            go_on.set()
+            await running
 
 
 @pytest.mark.parametrize("is_given_up", [False, True])
