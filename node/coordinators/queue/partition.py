@@ -77,7 +77,7 @@ SOON_MS = 10 * 60_000
 """Jobs that are due later than this get no more than a quarter of the cache."""
 MAX_DYING = 10_000
 """A queue's cursors stop at this many unwritten dead letters. Each may have a reason of 1 KiB."""
-HELD_MS, MAX_HELD_MS = 1_000, 60_000
+HELD_MS, MAX_HELD_MS = 10_000, 60_000
 """The least delay of a job that holds its key beyond `max_deliveries`. It doubles from the first to the second."""
 LOST_WORKERS = 8
 """Of the workers that have lost a job, its entry names so many: the latest."""

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from penstock.client import Admin, HandlerError, Retry, Skip, Stop
+from penstock.client import Admin, HandlerError, QueueOffset, Retry, Skip, Stop
 from penstock.client.consumer.processing import policies, queue_run
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
@@ -82,7 +82,13 @@ async def test_a_job_that_holds_its_key_is_not_said_to_be_given_up(node, caplog,
     seen = []
     async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
         await queue.send(b"old", b"new", key=b"ada")
-        statistics = await process_until(queue, consumer, handle, {"done": 2, "given_up": 0}, on_failure=policy)
+        counts = {"done": 2, "given_up": 0}
+        running = asyncio.create_task(process_until(queue, consumer, handle, counts, on_failure=policy))
+        await until(lambda: len(seen) >= 5)
+        async with Admin(node.bootstrap) as admin:  # the queue delays the sixth attempt
+            await consumer.commit()
+            await admin.change_jobs(queue.name, "retry", [QueueOffset(queue.topic, 0, 0)])
+        statistics = await running
     assert (seen, statistics.retried, statistics.dead_lettered) == ([b"old"] * 6 + [b"new"], 5, 0)
     assert "given up" not in caplog.text
 

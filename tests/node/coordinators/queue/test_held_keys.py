@@ -45,7 +45,7 @@ def test_rule_51_a_job_that_keeps_failing_holds_its_key_and_no_other():
 
 @pytest.mark.parametrize(
     ("asked_ms", "delays_s"),
-    [(0, [0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 60, 60]), (10_000, [10] * 8 + [16, 32, 60, 60])],
+    [(0, [0, 0, 0, 0, 10, 20, 40, 60, 60]), (30_000, [30] * 6 + [40, 60, 60])],
 )
 def test_rule_51_a_job_that_holds_its_key_does_not_spin(asked_ms, delays_s):
     stand = ordered()
