@@ -92,7 +92,7 @@ async def test_a_restore_without_a_hold_names_and_trims_what_is_deleted_meanwhil
         if not validate_only:
             await world.trim(5)
             await run_with(world, RUNS)
-        await create_topic(*arguments, validate_only=validate_only)
+        return await create_topic(*arguments, validate_only=validate_only)
 
     cluster.create_topic = create_late
     result = await restored(cluster, repository)
