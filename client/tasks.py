@@ -53,10 +53,11 @@ def call_soon_on(loop: asyncio.AbstractEventLoop, act: Callable[[], None], conte
             loop.call_soon_threadsafe(act, context=context)
 
 
-def is_called_by(package: str) -> bool:
-    """Return whether code of this package is on the stack. In a signal handler, that includes the interrupted code."""
+def is_called_by(*packages: str) -> bool:
+    """Return whether code of such a package is on the stack. In a signal handler, so is the interrupted code."""
     frames = traceback.walk_stack(sys._getframe())  # noqa: SLF001 - it is documented
-    return any(f"{frame.f_globals.get('__name__')}.".startswith(f"{package}.") for frame, _ in frames)
+    prefixes = tuple(f"{package}." for package in packages)
+    return any(f"{frame.f_globals.get('__name__')}.".startswith(prefixes) for frame, _ in frames)
 
 
 async def end_tasks(tasks: Iterable[asyncio.Task[None]]) -> None:

@@ -170,14 +170,14 @@ class Deduplicator:
         mark = self._mark_of(record)
         with self._lock:
             after = self._looked_up.pop((mark.owner, mark.ids[0]), 0)
-        self._mark_when_stored(mark, self._outputs.since(after))
+        self._mark_when_stored(mark, self._outputs.since(after), are_shared=bool(self._looked_up) or not after)
 
-    def _mark_when_stored(self, mark: Mark, sent: Sequence[outputs.Outputs]) -> None:
+    def _mark_when_stored(self, mark: Mark, sent: Sequence[outputs.Outputs], *, are_shared: bool = False) -> None:
         if need_own_loop(sent):
             outputs.seal()
             self._marking[mark.owner, mark.ids[0]] = spawn(self._mark_later(mark, sent))
         else:
-            wait_until_stored(sent)
+            wait_until_stored(sent, are_shared=are_shared)
             self._marks.put(mark, has_outputs=bool(sent))
 
     async def _mark_later(self, mark: Mark, sent: Sequence[outputs.Outputs]) -> None:

@@ -23,14 +23,23 @@ class RecentOutputs:
     def __init__(self) -> None:
         self.is_open = True
         self.failed: dict[Outputs, None] = {}
-        self._recent: deque[tuple[int, Outputs]] = deque(maxlen=MAX_RECENT)
+        self._recent: deque[tuple[int, Outputs]] = deque()
         """With the number of the last outputs at that time, since their own numbers may come out of order."""
+        self._older: deque[Outputs] = deque()
+        """Those that have left `_recent` without a result."""
         senders.opened(self)
 
     def add_outputs(self, outputs: Outputs) -> None:
         """See Reader."""
         self._recent.append((numbers.last, outputs))
-        self.failed.clear()  # it finds them among the others
+        with suppress(IndexError, RuntimeError, StopIteration):  # another thread was quicker, and the next call does it
+            if len(self._recent) > MAX_RECENT and (oldest := self._recent.popleft()[1]).pending:
+                self._older.append(oldest)
+            while self._older and not self._older[0].pending:
+                if (oldest := self._older.popleft()).pending:
+                    self._older.append(oldest)
+            if len(self.failed) > MAX_RECENT:
+                self.failed.pop(next(iter(self.failed)), None)
 
     def close(self) -> None:
         """Hear of no further outputs."""
@@ -56,9 +65,10 @@ class RecentOutputs:
 
     def _of(self, identity: object, after: int) -> list[Outputs]:
         added = takewhile(lambda pair: pair[0] > after, reversed(self._recent.copy()))
-        recent = (one for _, one in added if one.number > after)
+        known = (*(one for _, one in added), *self._older.copy(), *self.failed.copy())
+        recent = (one for one in dict.fromkeys(known) if one.number > after)
         own = (one for one in recent if identity in one.sender.lineage or one.sender.is_helper)
-        return [one for one in own if not (one.is_reported or (after == 0 and one.producer.is_closed))]
+        return [one for one in own if after or not (one.is_reported or one.producer.is_closed)]
 
 
 class _Settled(concurrent.futures.Future[None]):
@@ -89,11 +99,14 @@ def need_own_loop(sent: Sequence[Outputs]) -> bool:
     return loop is not None and any(one.pending and one.producer.loop is loop for one in sent)
 
 
-def wait_until_stored(sent: Sequence[Outputs]) -> None:
-    """Block until the outputs have their results, and raise a failure that the program has not seen."""
+def wait_until_stored(sent: Sequence[Outputs], *, are_shared: bool = False) -> None:
+    """Block until the outputs have their results, and raise a failure that the program has not seen.
+
+    If they `are_shared`, they may be those of other records too, whose consumers must still hear of the failure.
+    """
     for settled in _waits([one for one in sent if not need_own_loop([one])]):
         concurrent.futures.wait([settled], LOOK_MS / 1000)
-    _raise_failure(sent)
+    _raise_failure(sent, are_shared=are_shared)
 
 
 async def await_results(sent: Sequence[Outputs]) -> None:
@@ -108,9 +121,9 @@ async def await_stored(sent: Sequence[Outputs]) -> None:
     _raise_failure(sent)
 
 
-def _raise_failure(sent: Sequence[Outputs]) -> None:
+def _raise_failure(sent: Sequence[Outputs], *, are_shared: bool = False) -> None:
     if failures := unseen_failures(sent):
         for failure in failures:
-            if not failure.outputs.sender.is_helper:  # else other inputs may share it
+            if not (are_shared or failure.outputs.sender.is_helper):
                 failure.outputs.withdraw()
         raise failures[0].error

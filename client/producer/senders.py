@@ -33,6 +33,9 @@ MAX_ANCESTORS = 8
 """How many of the senders that it descends from a sender remembers. Tasks may start each other for ever."""
 THREADS = object()
 """The ancestor of the threads that descend from no sender. Nothing shows for whom they work."""
+POOLS = ("concurrent.futures", "multiprocessing.pool")
+SERVERS = ("socketserver", "gunicorn", "gevent.pywsgi", "eventlet.wsgi", "grpc._server")
+"""Their threads come from pools, or end with a request. But they work for that request, and for no job."""
 _running_loop = asyncio._get_running_loop  # noqa: SLF001 - asyncio exports it; None is no error here
 
 
@@ -227,9 +230,12 @@ def sender_here() -> Sender:
 
 
 def flusher_here() -> Sender:
-    """Return the sender whose failures the caller's flush raises. A task may have a thread make that blocking call."""
+    """Return the sender whose failures the caller's flush raises. A request may have a thread make that blocking call.
+
+    If it descends from a poll, nothing shows whether the polling task has started the thread, or another one.
+    """
     sender = sender_here()
-    return sender.starter if sender.starter is not None and sender.task is NoneType else sender
+    return sender.starter if sender.starter and sender.task is NoneType and not sender.readers else sender
 
 
 def closer_here() -> Sender | None:
@@ -262,9 +268,8 @@ def _new_sender(parent: Sender | None, task: "asyncio.Task[object] | None") -> S
     if parent is not None and parent.call is None:
         sender.readers, sender.lists, ancestors = parent.readers, parent.lists, parent.lineage
     if task is None:
-        if parent is None and (has_ended := _end_of_caller()) is not None:
-            is_pool = is_called_by("concurrent.futures") or is_called_by("multiprocessing.pool")
-            ancestors, sender.has_ended = (THREADS,), None if is_pool else has_ended
+        if parent is None and (has_ended := _end_of_caller()) is not None and not is_called_by(*SERVERS):
+            ancestors, sender.has_ended = (THREADS,), None if is_called_by(*POOLS) else has_ended
         sender.lineage = (*ancestors[-MAX_ANCESTORS:], object())
         return sender
     ancestors += tuple(one for one in _awaiting(task) if one not in ancestors)

@@ -36,6 +36,8 @@ from penstock.protocol.wording import some
 from penstock.v1 import group_service_pb2 as pb
 
 ATTEMPT_TIMEOUT_MS = 5_000
+KEPT_MS = 60_000
+"""How long commits fail for a future that the program keeps without a look, before that counts as not seen."""
 _OWNERSHIP_LOST = frozenset(
     {
         Reason.UNKNOWN_MEMBER,
@@ -99,6 +101,8 @@ class OffsetCommitter:
         self.outputs = GroupOutputs()
         self.stopped_by: PenstockError | None = None
         """A failure of an output that the program has no other way to see. Nothing is committed until `start_over`."""
+        self.kept_ms = KEPT_MS
+        self._failing_since_ms: int | None = None
         what_waits = f"a commit of group {dependencies.committer().group!r} waits"
         self._watcher = OutputWatcher[None](what_waits, lambda _: self._release(), session.clock.monotonic_ms)
         self._deadline: asyncio.TimerHandle | None = None
@@ -157,9 +161,12 @@ class OffsetCommitter:
 
     def _failure(self, number: int) -> PenstockError | None:
         if not self.outputs.failed or (failure := self.outputs.failure(number)) is None:
+            self._failing_since_ms = None if number else self._failing_since_ms
             return None
         error = output_failed(failure, "so the records since the last commit come again")
-        if not failure.is_kept:
+        now_ms = self._session.clock.monotonic_ms()
+        since_ms = self._failing_since_ms = self._failing_since_ms or now_ms
+        if not failure.is_kept or now_ms - since_ms >= self.kept_ms:
             self.stopped_by = error
             self._session.loop.call_soon(self._dependencies.changed)
         return error
@@ -184,7 +191,7 @@ class OffsetCommitter:
         self.stopped_by = error
         self._watcher.take_all()
         self._release()
-        self.stopped_by = None
+        self.stopped_by = self._failing_since_ms = None
         self.outputs.discard()
 
     @property

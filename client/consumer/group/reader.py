@@ -115,8 +115,8 @@ class ConsumerGroupReader:
         self._last_poll_ms = 0
         self._unchecked_until_ms = 0
         """Until when iterating may hand out records without any other check."""
-        self._has_asked = False
-        """Whether `ask` was called since `goes_on` has last found failures of outputs."""
+        self._is_commit_due = False
+        """An output has failed, so the regular commit waits for an `ask`, which shows that the program goes on."""
         self._own_notes: dict[TopicPartition, str] = {}
         """The last note of finished records that this member has made for each partition."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -146,15 +146,18 @@ class ConsumerGroupReader:
     async def finish(self, *, told: bool, is_orderly: bool) -> None:
         """First half of closing: call the listener, unless it was `told` already, and commit.
 
-        A close that `is_orderly` raises the failure of an output that has stopped the commit, unless it was seen.
+        A close that `is_orderly` raises the failure of an output that the program has not seen. Any other comes with an
+        exception, which may be such a failure, so the program does not count as having gone on after it.
         """
         self.is_closing = True
         self._session.restarts.are_needed = lambda: True  # also for leaving
         self._session.restarts.resume()
+        if is_orderly:
+            self._commits.forgive()
+            self._commits.kept_ms = 0
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._finish(told=told)
-        self._commits.forgive()
         if is_orderly and (error := self._commits.stopped_by) is not None:
             self._commits.start_over(error)
             raise error
@@ -239,9 +242,11 @@ class ConsumerGroupReader:
         """Note that the application polls ("asks"), and so is done with those that were handed out."""
         self.positions.ask()
         self.outputs.asked = outputs.numbers.last
-        if self.outputs.failed:
+        if self.outputs.failed and (self._is_commit_due or self.is_stopped or self.rebalances.is_pending):
             self._commits.forgive()
-        self._has_asked = bool(self.outputs.failed)
+        if self._is_commit_due:
+            self._is_commit_due = False
+            self._commits.add_commit(self._due_points(), log_failures, is_automatic=True)
         self.rebalances.asked()
         self._last_poll_ms = self.now_ms()
         self._core.asked(self._last_poll_ms)
@@ -254,10 +259,6 @@ class ConsumerGroupReader:
         """Return True if an iteration may take the next record at once. If not, it must call `ask` and wait first."""
         if self._session.clock.monotonic_ms() >= self._unchecked_until_ms or self.rebalances.is_pending:
             return False
-        if self.outputs.failed:  # only `ask` can forgive them, so it comes before each record
-            has_asked, self._has_asked = self._has_asked, False
-            if not has_asked or self.is_stopped:
-                return False
         self.positions.ask()
         self.outputs.asked = outputs.numbers.last
         return True
@@ -490,6 +491,13 @@ class ConsumerGroupReader:
         while True:
             await self._session.clock.sleep_ms(self.config.auto_commit_interval_ms)
             self.outputs.first_awaited(outputs.seal())  # forgets those that have their results
-            is_due = self.rebalances.auto_commit and not (self._has_last_commit or self.is_stopped)
-            if is_due and (points := self.positions.asked_past()):
+            if self.outputs.failed and not self._core.waiting:
+                self._is_commit_due = bool(self._due_points())
+                continue
+            self._commits.forgive()
+            if points := self._due_points():
                 log_failures(await self._commits.commit(points, is_automatic=True))
+
+    def _due_points(self) -> dict[TopicPartition, CommitPoint]:
+        is_due = self.rebalances.auto_commit and not (self._has_last_commit or self.is_stopped)
+        return self.positions.asked_past() if is_due else {}

@@ -247,10 +247,12 @@ class JobOutputs:
         return failed
 
     def _failure_of(self, wait: _Wait) -> OutputFailure | None:
-        for one in self._failed_of(wait):
-            if one.failure is not None and one not in wait.forgiven:
+        """A failure that the program sees only after its "done" still counts, unless it is a helping thread's."""
+        failed = self._failed_of(wait)
+        for one in failed:
+            if one.failure is not None and one not in wait.forgiven and not one.sender.is_helper:
                 return OutputFailure(one, one.unseen or one.failure, is_kept=False)
-        return next(iter(unseen_failures(wait.forgiven)), None) if wait.forgiven else None
+        return next(iter(unseen_failures(failed)), None) if failed else None
 
     def _file_new(self) -> None:
         while self._new:

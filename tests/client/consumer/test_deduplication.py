@@ -27,7 +27,7 @@ from penstock.client import (
     by_header,
 )
 from penstock.client.clock import SystemClock
-from penstock.client.consumer import read_topics
+from penstock.client.consumer import output_results, read_topics
 from penstock.client.consumer.group_records import record_class_of
 from penstock.client.consumer.marks import PURGE_EVERY
 from penstock.client.consumer.queue.jobs import Job, Lease
@@ -168,6 +168,21 @@ def test_no_record_is_marked_whose_output_has_failed(served, path, way):
             once.done(record(0))
     with Deduplicator(path) as once:
         assert not once.seen(record(0))
+
+
+def test_a_failure_in_a_batch_is_raised_for_each_record_that_may_own_it_however_many(served, path, monkeypatch):
+    monkeypatch.setattr(output_results, "MAX_RECENT", 3)
+    served.cluster.create("invoices")
+    with Deduplicator(path) as once, suppress(PenstockError), blocking.Producer(served.cluster.bootstrap()) as producer:
+        for offset in range(8):
+            once.seen(record(offset))
+            producer.send_nowait("invoices", b"", partition=7 if offset == 1 else 0)
+        for offset in 0, 1:
+            with pytest.raises(PenstockError):
+                once.done(record(offset))
+        once.done(record(2))
+    with Deduplicator(path) as once:
+        assert [once.seen(record(offset)) for offset in range(3)] == [False, False, True]
 
 
 def test_a_mark_survives_a_crash(path: Path) -> None:

@@ -63,6 +63,14 @@ async def take(consumer, count):
     return [await anext(consumer) for _ in range(count)]
 
 
+async def polls_until_committed(billing, consumer, offset):
+    async def poll():
+        await consumer.poll(0, 0)
+        return await billing.committed()
+
+    await until(poll, lambda committed: committed == offset)
+
+
 # ---- outputs that are pending
 
 
@@ -253,12 +261,12 @@ async def test_a_kept_future_holds_the_commits_until_it_is_checked_or_dropped_ho
     async with billing(auto_commit_interval_ms=1) as consumer, Producer(invoices.bootstrap()) as producer:
         kept = await producer.send("missing", (await anext(consumer)).value)
         await anext(consumer)
-        await until(lambda: "gave up 1 record" in caplog.text and "not committed" in caplog.text)
+        await until(lambda: "gave up 1 record" in caplog.text)
+        await until(partial(consumer.poll, 0, 0), lambda _: "not committed" in caplog.text)
         assert await billing.committed() == 0
         if is_checked:
             assert isinstance(kept.exception(), UnknownTopicError)
-            await anext(consumer)
-            await until(billing.committed, lambda offset: offset == 2)
+            await polls_until_committed(billing, consumer, 2)
         else:
             del kept
             with pytest.raises(UnknownTopicError):
@@ -273,7 +281,12 @@ async def test_a_blocking_loop_with_a_backlog_goes_on_or_raises(billing, caplog,
             records = iter(consumer)
             kept = [producer.send("missing", next(records).value)][:is_kept]
             next(records)
-            wait_until(lambda: "not committed" in caplog.text and (is_kept or consumer._runtime.group.is_stopped))
+            group = consumer._runtime.group
+            wait_until(lambda: group.outputs.failed)
+            wait_until(
+                lambda: consumer.commit_soon() or ("not committed" in caplog.text and (is_kept or group.is_stopped))
+            )
+            wait_until(lambda: is_kept or not group.goes_on())
             if is_kept:
                 assert [next(records).offset for _ in range(3)] == [2, 3, 4]
                 assert kept[0].exception()
@@ -298,8 +311,7 @@ async def test_a_failure_that_the_program_has_seen_holds_no_commit(billing, invo
                 await producer.flush()
             await until(future.done if seen_by == "future" else lambda: True)
             await future
-        await anext(consumer)
-        await until(billing.committed, lambda offset: offset == 1)
+        await polls_until_committed(billing, consumer, 1)
 
 
 @pytest.mark.parametrize(("flushes_each", "committed"), [(True, 2), (False, 0)])
@@ -319,11 +331,30 @@ async def test_an_error_of_flush_that_ends_the_program_keeps_its_order_uncommitt
     assert await billing.committed() == committed
 
 
-async def test_a_job_that_catches_the_error_of_flush_only_to_end_commits_nothing(billing, invoices):
-    async with billing(auto_commit_interval_ms=NEVER_MS) as consumer, Producer(invoices.bootstrap()) as producer:
-        await bill_the_first(consumer, producer, "missing")
-        with pytest.raises(UnknownTopicError):
-            await producer.flush()
+@pytest.mark.parametrize("exits", [True, False])
+async def test_a_job_that_has_caught_the_error_of_flush_commits_unless_it_exits_for_it(billing, invoices, exits):
+    with suppress(SystemExit):
+        async with billing(auto_commit_interval_ms=NEVER_MS) as consumer, Producer(invoices.bootstrap()) as producer:
+            await bill_the_first(consumer, producer, "missing")
+            with pytest.raises(UnknownTopicError):
+                await producer.flush()
+            if exits:
+                raise SystemExit(1)
+    assert await billing.committed() == (not exits)
+
+
+@pytest.mark.parametrize("raised_by", ["a poll", "the close"])
+async def test_a_future_that_is_kept_for_ever_is_raised_in_the_end(billing, invoices, monkeypatch, raised_by):
+    async def program():
+        async with billing(auto_commit_interval_ms=1 if raised_by == "a poll" else NEVER_MS) as consumer:
+            kept.append(await producer.send("missing", (await anext(consumer)).value))
+            await (loop(consumer, lambda _: asyncio.sleep(0)) if raised_by == "a poll" else anext(consumer))
+
+    kept = []
+    monkeypatch.setattr(commits, "KEPT_MS", 10)
+    async with Producer(invoices.bootstrap()) as producer:
+        with pytest.raises(UnknownTopicError, match="has failed"):
+            await soon(program())
     assert await billing.committed() == 0
 
 
@@ -337,8 +368,7 @@ async def test_a_program_that_catches_the_error_of_flush_goes_on_although_a_comm
         await until(lambda: flushes_in_time or "not committed" in caplog.text or consumer.commit_soon())
         with pytest.raises(UnknownTopicError):
             await producer.flush()
-        assert (await anext(consumer)).offset == 2
-        await until(billing.committed, lambda offset: offset == 2)
+        await polls_until_committed(billing, consumer, 2)
 
 
 @pytest.mark.parametrize("hidden_by", ["asyncio.wait", "the flush of another"])

@@ -2,6 +2,7 @@
 
 import asyncio
 import queue
+import socketserver
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -179,6 +180,23 @@ async def test_the_stuck_sends_of_another_thread_hold_no_job(billing, invoices):
         values.put(None)
         invoices.answer_gate.set()
         await asyncio.to_thread(producer.flush)
+
+
+async def test_the_failed_records_of_a_web_servers_threads_cost_no_job(billing):
+    class Click(socketserver.BaseRequestHandler):
+        def handle(self):
+            producer.send_nowait("missing", b"")
+
+    def work(_):
+        (thread := threading.Thread(target=Click, args=(None, None, None))).start()
+        thread.join()
+
+    with suppress(UnknownTopicError), blocking.Producer(billing.bootstrap) as producer:
+        async with billing() as consumer:
+            working = asyncio.create_task(consumer.process(work))
+            await has_done(billing, ORDERS)
+            consumer.stop()
+            assert (await working).failed == 0
 
 
 @pytest.mark.parametrize("helper", ["a pool", "a thread"])
