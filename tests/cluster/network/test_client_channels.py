@@ -6,6 +6,7 @@ import socket
 import sys
 from dataclasses import replace
 from functools import partial
+from unittest import mock
 
 import pytest
 
@@ -133,9 +134,9 @@ async def test_no_regular_commit_follows_the_last_one(impatient, block):
         await anext(member)
         await anext(member)
         commits = member._runtime.group._commits
-        before = commits.added
+        commits.add_commit = mock.Mock(wraps=commits.add_commit)
         block()
-    assert commits.added == before + 1
+    assert commits.add_commit.call_count == 1
 
 
 async def test_a_member_that_closes_right_after_a_block_leaves_its_group(impatient, block):
