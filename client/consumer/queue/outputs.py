@@ -4,7 +4,7 @@ The outputs of a job are what its handler has sent. If the program calls `done` 
 the tasks that it has started, have sent since the worker got the job. Nothing shows for which job a helping thread
 works, as one of a pool, so what such threads send meanwhile counts too, unless the caller is one of a pool.
 
-So several jobs may share a failure. It is an attempt only for the first of them.
+So several jobs may share a failure. It is an attempt only for those of the first "done".
 """
 
 import asyncio
