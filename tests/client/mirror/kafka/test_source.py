@@ -11,6 +11,7 @@ from penstock.client import TopicPartition
 from penstock.client.mirror.errors import SourceUnavailableError
 from penstock.client.mirror.source import SourceBounds, SourceFaultKind, SourceGroup, SourceOffset
 from penstock.protocol.batch import NO_PRODUCER, read
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.payload import check_payload, record_batch_of
 from penstock.v1 import common_pb2
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
@@ -206,6 +207,7 @@ async def test_a_topic_is_created_here_with_the_settings_of_the_source(client, s
         "segment.ms=60000 has no effect here.",
     ]
     request = CreateTopicRequest(name=new_name("copy"), config=topic.config)
+    request.config.mirror = str(MirrorSetting(MirrorOrigin("source", topic.name, b"")))
     async with grpc.aio.insecure_channel(penstock.bootstrap) as channel, opened(penstock.bootstrap) as target:
         await TopicServiceStub(channel).CreateTopic(request)
         copy = await described(target, request.name)
