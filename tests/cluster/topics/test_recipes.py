@@ -146,7 +146,7 @@ async def test_the_outbox_keeps_the_rows_of_a_producer_that_is_closed_during_its
 
 
 async def test_the_outbox_keeps_a_refused_row_whose_error_no_flush_raises(node: str) -> None:
-    """So it is with `on_batch`, and if the flush of another task comes first."""
+    """So it is with `on_batch`."""
     async with Admin(node) as admin:
         await admin.create_topic("events", 1, config={"value_schema_validation": True})
     with closing(sqlite3.connect(":memory:")) as database:
