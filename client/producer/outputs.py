@@ -12,14 +12,11 @@ what it stands for, with no call in between.
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from types import NoneType
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from penstock.client.producer.futures import FailedFuture, is_asked, is_dropped
 from penstock.client.tasks import call_soon_on
 from penstock.protocol.errors import PenstockError
-
-if TYPE_CHECKING:
-    from penstock.client.producer.senders import Sender
 
 
 class _Numbers:
@@ -85,6 +82,27 @@ class Reader(Protocol):
         """Note outputs that it may have to wait for. They may come twice."""
 
 
+class Owner(Protocol):
+    """A sender, as those who wait for its outputs see it."""
+
+    readers: tuple[Reader, ...]
+    """The consumers that it, or a sender that it descends from, has polled."""
+    task: Callable[[], object]
+    """Returns its task, or None for a thread."""
+
+    @property
+    def lineage(self) -> tuple[object, ...]:
+        """The identities of the senders that it descends from, and then its own."""
+
+    @property
+    def call(self) -> object:
+        """The call of a handler that it is, or None."""
+
+    @property
+    def is_helper(self) -> bool:
+        """Whether it may work for any input."""
+
+
 class Watcher(Protocol):
     """Waits for outputs."""
 
@@ -111,7 +129,7 @@ class Outputs:
     last_future: Callable[[], object] = NoneType
     """Returns the future of the last record of a blocking producer, if the program has kept it."""
 
-    def __init__(self, sender: "Sender", producer: ProducerHandle, topic: str) -> None:
+    def __init__(self, sender: Owner, producer: ProducerHandle, topic: str) -> None:
         self.sender = sender
         self.producer = producer
         self.topic = topic

@@ -26,7 +26,7 @@ from typing import Any
 
 from penstock.client import green, log_relay
 from penstock.client.network import forks
-from penstock.client.producer.outputs import Outputs, ProducerHandle, Reader, numbers, seal
+from penstock.client.producer.outputs import Outputs, Owner, ProducerHandle, Reader, numbers, seal
 from penstock.client.tasks import is_called_by
 
 MAX_ANCESTORS = 8
@@ -110,7 +110,7 @@ class Sender:
         """Return whether it has sent a record with this producer."""
         return any(one.producer is producer for one in list(self.latest.values()))
 
-    def works_for(self, other: "Sender") -> bool:
+    def works_for(self, other: Owner) -> bool:
         """Return whether the other's records may be outputs of this sender's inputs."""
         readers = [one for one in other.readers if one.is_open]
         return any(one in self.readers for one in readers) or not (readers or other.call)
