@@ -60,10 +60,13 @@ WITHOUT_EFFECT = {
     ("tables/avro.py", "secrets.token_bytes"),
     ("schemas/json_values.py", "secrets.token_hex"),
     ("consumer/queue/reader.py", "threading.RLock"),
+    ("producer/output_watcher.py", "threading.RLock"),
     ("schemas/serdes.py", "threading.Lock"),
 }
 """No result depends on what these calls return. The bytes only mark places in a text or buffer, from which they are
 removed again, and only the threads of plain handlers compete for the locks."""
+OF_THE_CALLER = {("producer/senders.py", "threading.current_thread"), ("producer/senders.py", "threading.main_thread")}
+"""These say which thread of the program sends a record. A send from a task never reaches them."""
 FORBIDDEN = (
     "time.",
     "random.",
@@ -86,7 +89,7 @@ def test_nothing_of_the_machine_is_called_past_the_dependencies() -> None:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call):
                 called = ast.unparse(node.func)
-                if (name, called) in WITHOUT_EFFECT:
+                if (name, called) in WITHOUT_EFFECT | OF_THE_CALLER:
                     continue
                 if called.startswith(FORBIDDEN) or called.endswith((".run_in_executor", ".add_reader")):
                     found.append(f"{name}:{node.lineno} {called}")
