@@ -157,6 +157,7 @@ class Deduplicator:
         senders.sender_here()  # the tasks that the caller starts now descend from it
         with self._lock:
             self._looked_up[mark.owner, mark.ids[0]] = outputs.seal()
+            self._looked_up.move_to_end((mark.owner, mark.ids[0]))
             if len(self._looked_up) > MAX_LOOKED_UP:
                 self._looked_up.popitem(last=False)
         return False
@@ -170,7 +171,9 @@ class Deduplicator:
         mark = self._mark_of(record)
         with self._lock:
             after = self._looked_up.pop((mark.owner, mark.ids[0]), 0)
-        self._mark_when_stored(mark, self._outputs.since(after), are_shared=bool(self._looked_up) or not after)
+            # A record that was looked up before other sends, and is not marked yet, has been skipped.
+            are_shared = next(reversed(self._looked_up.values()), 0) >= after
+        self._mark_when_stored(mark, self._outputs.since(after), are_shared=are_shared)
 
     def _mark_when_stored(self, mark: Mark, sent: Sequence[outputs.Outputs], *, are_shared: bool = False) -> None:
         if need_own_loop(sent):

@@ -121,6 +121,8 @@ class Sender:
         A task that only flushes for all, or a request that has sent nothing, knows nothing of their inputs.
         """
         lineage, identity = outputs.sender.lineage, self.identity
+        if lineage[-1:] == (identity,) and outputs.sender.readers and not self.readers:
+            return False  # this is the copy that a task has inherited from before the first poll
         if lineage[-1:] == (identity,) or (identity in lineage and identity is not outputs.producer.opener):
             return True
         return self.has_polled and any(one in outputs.readers for one in self.readers)
@@ -133,7 +135,8 @@ class Sender:
         """
         newest = max(self.latest.values(), key=attrgetter("number"), default=outputs)
         is_other_work = newest.number > outputs.failed_after and newest.topic != outputs.topic
-        return is_other_work and self.task is NoneType and not self.readers and newest.last_future() is not None
+        polls = any(one.is_open for one in self.readers)
+        return is_other_work and self.task is NoneType and not polls and newest.last_future() is not None
 
     def changed(self) -> "Sender":
         """Return a copy with the same identity. The tasks that it has started so far keep the original."""
@@ -239,10 +242,16 @@ def flusher_here() -> Sender:
 
 
 def closer_here() -> Sender | None:
-    """Return the sender that closes a producer, if it is known. A blocking close runs in a copy of its context."""
+    """Return the sender that closes a client, if it is known. A blocking close runs in a copy of its context."""
     sender = current.get()
     is_caller = sender is not None and (sender.is_shared or sender.task() in (None, asyncio.current_task()))
     return sender if is_caller else None
+
+
+def is_closed_by_its_loop(reader: Reader) -> bool:
+    """Return whether the caller has polled this reader itself, and no uncaught exception is ending the program."""
+    closer = closer_here()
+    return closer is not None and closer.has_polled and reader in closer.readers and not hasattr(sys, "last_exc")
 
 
 def outputs_here(producer: ProducerHandle, topic: str) -> Outputs:

@@ -26,7 +26,7 @@ from penstock.client.errors import (
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.output_watcher import LAST_WAIT_MS, OutputWatcher, hindrance_of, output_failed
-from penstock.client.producer.outputs import seal
+from penstock.client.producer.outputs import Outputs, seal
 from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import TopicPartition
 from penstock.protocol.backoff import Backoff
@@ -102,7 +102,8 @@ class OffsetCommitter:
         self.stopped_by: PenstockError | None = None
         """A failure of an output that the program has no other way to see. Nothing is committed until `start_over`."""
         self.kept_ms = KEPT_MS
-        self._failing_since_ms: int | None = None
+        self._kept: tuple[Outputs, int] | None = None
+        """The outputs whose failure has stopped the last commits, and since when."""
         what_waits = f"a commit of group {dependencies.committer().group!r} waits"
         self._watcher = OutputWatcher[None](what_waits, lambda _: self._release(), session.clock.monotonic_ms)
         self._deadline: asyncio.TimerHandle | None = None
@@ -161,12 +162,13 @@ class OffsetCommitter:
 
     def _failure(self, number: int) -> PenstockError | None:
         if not self.outputs.failed or (failure := self.outputs.failure(number)) is None:
-            self._failing_since_ms = None if number else self._failing_since_ms
+            self._kept = None if number else self._kept
             return None
         error = output_failed(failure, "so the records since the last commit come again")
         now_ms = self._session.clock.monotonic_ms()
-        since_ms = self._failing_since_ms = self._failing_since_ms or now_ms
-        if not failure.is_kept or now_ms - since_ms >= self.kept_ms:
+        if self._kept is None or self._kept[0] is not failure.outputs:
+            self._kept = failure.outputs, now_ms
+        if not failure.is_kept or now_ms - self._kept[1] >= self.kept_ms:
             self.stopped_by = error
             self._session.loop.call_soon(self._dependencies.changed)
         return error
@@ -191,7 +193,7 @@ class OffsetCommitter:
         self.stopped_by = error
         self._watcher.take_all()
         self._release()
-        self.stopped_by = self._failing_since_ms = None
+        self.stopped_by = self._kept = None
         self.outputs.discard()
 
     @property

@@ -1,7 +1,7 @@
 """The outputs for which a group's commits wait: which are pending, and which failure stops a commit.
 
 A commit covers the outputs up to a number. A failure among them stops it. If the program has seen the failure and goes
-on, by a poll, a commit or an orderly close, it is *forgiven*. So an error that `flush` raises, and that ends the
+on, by a poll, a commit or its own close, it is *forgiven*. So an error that `flush` raises, and that ends the
 program, still keeps the last commit from passing its input.
 """
 

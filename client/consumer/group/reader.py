@@ -147,14 +147,16 @@ class ConsumerGroupReader:
         """First half of closing: call the listener, unless it was `told` already, and commit.
 
         A close that `is_orderly` raises the failure of an output that the program has not seen. Any other comes with an
-        exception, which may be such a failure, so the program does not count as having gone on after it.
+        exception, which may be such a failure, so the program does not count as having gone on after it. Nor does it
+        if another task or thread closes: the loop may have died of the failure.
         """
         self.is_closing = True
         self._session.restarts.are_needed = lambda: True  # also for leaving
         self._session.restarts.resume()
         if is_orderly:
-            self._commits.forgive()
             self._commits.kept_ms = 0
+            if senders.is_closed_by_its_loop(self.outputs):
+                self._commits.forgive()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._finish(told=told)

@@ -581,3 +581,37 @@ async def test_log_lines_and_the_records_of_a_producer_that_says_so_hold_nothing
         await soon(consumer.commit())
     await producer.abandon()
     assert await billing.committed() == 2
+
+
+async def test_a_close_by_another_task_commits_nothing_for_a_loop_that_has_died_of_its_flush(billing, invoices):
+    async def relay():
+        await bill_the_first(consumer, producer, "missing")
+        await producer.flush()
+
+    async with Producer(invoices.bootstrap()) as producer:
+        consumer = await billing(auto_commit_interval_ms=NEVER_MS).__aenter__()
+        await asyncio.gather(relay(), return_exceptions=True)
+        with pytest.raises(UnknownTopicError, match="has failed"):
+            await consumer.close()
+    assert await billing.committed() == 0
+
+
+async def test_a_flush_in_the_thread_of_a_task_from_before_the_first_poll_is_not_the_loops(billing, orders):
+    async def health_check():
+        await is_sent.wait()
+        with suppress(UnknownTopicError):
+            await asyncio.to_thread(producer.flush)
+
+    is_sent = asyncio.Event()
+    producer = blocking.Producer(billing.bootstrap)
+    producer.open()
+    producer.send_nowait(orders.topic, b"the service has started")
+    checking = asyncio.create_task(health_check())
+    async with billing(auto_commit=False) as consumer:
+        producer.send_nowait("missing", (await anext(consumer)).value)
+        is_sent.set()
+        await checking
+        with pytest.raises(UnknownTopicError, match="has failed"):
+            await consumer.commit()
+    await asyncio.to_thread(producer.close)
+    assert await billing.committed() == 0
