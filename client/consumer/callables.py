@@ -9,7 +9,7 @@ import itertools
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import lru_cache, partial
+from functools import partial
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Any, TypeGuard
 
@@ -17,8 +17,8 @@ from penstock.client.checks import invalid
 from penstock.client.errors import InvalidRequestError
 from penstock.protocol.reasons import Reason
 
-MAX_WARNINGS = 1000
-"""How many warnings are remembered, so that they are not repeated."""
+_warned: dict[tuple[str, str], object] = {}
+"""The warnings so far. They name generators of the standard library, so there are few."""
 _LAZY_CALLS = (map, filter, itertools.starmap, itertools.filterfalse)
 _WORK = (GeneratorType, AsyncGeneratorType, *_LAZY_CALLS, Awaitable)
 _LOG = logging.getLogger("penstock.client")
@@ -87,8 +87,9 @@ def _never_run(name: str, function: object, what: str) -> NeverRunError:
     return NeverRunError(Reason.INVALID_ARGUMENT, f"{name} has returned {what} (in {function_name})")
 
 
-@lru_cache(MAX_WARNINGS)
 def _warn_once(name: str, generator: str) -> None:
+    if _warned.setdefault((name, generator), token := object()) is not token:  # one step, since handlers have threads
+        return
     _LOG.warning("%s has returned a generator of %s. Nobody waits for its results, or sees its errors", name, generator)
 
 

@@ -367,7 +367,7 @@ async def test_a_coroutine_of_a_library_is_awaited_too(cluster, consumer):
 async def test_a_handler_whose_work_has_begun_may_return_a_generator(cluster, consumer, tmp_path, caplog, kind):
     fill(cluster, [b"a", b"b", b"c"])
     sent = []
-    callables._warn_once.cache_clear()
+    callables._warned.clear()
 
     def started(record):
         next(steps := generator())
