@@ -75,7 +75,7 @@ async def case_errors_of_a_worker(name):
         with raises(InvalidRequestError):
             await consumer.lag()
         with raises(InvalidRequestError):  # The queue has too few deliveries.
-            await consumer.process(fail, on_failure=Retry())
+            await consumer.process(fail, on_failure=Retry(attempts=5))
 
 
 async def case_a_late_settlement(name):
