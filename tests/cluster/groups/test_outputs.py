@@ -615,3 +615,21 @@ async def test_a_flush_in_the_thread_of_a_task_from_before_the_first_poll_is_not
             await consumer.commit()
     await asyncio.to_thread(producer.close)
     assert await billing.committed() == 0
+
+
+async def test_a_skipped_record_does_not_keep_a_loop_from_going_past_a_failed_mark(billing, orders, tmp_path):
+    def program():
+        with (
+            Deduplicator(tmp_path / "billed.db") as once,
+            blocking.Producer(billing.bootstrap) as producer,
+            billing.blocking(auto_commit=False) as consumer,
+        ):
+            for topic, order in zip((None, orders.topic, "missing"), consumer, strict=False):
+                if not once.seen(order) and topic is not None:
+                    producer.send_nowait(topic, order.value)
+                    with suppress(UnknownTopicError):
+                        once.done(order)
+            consumer.commit()
+
+    await asyncio.to_thread(program)
+    assert await billing.committed() == 3
