@@ -276,6 +276,8 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         if self._thread is not None:
             self._run(soon(self.processor.check_ending))
             is_orderly = sys.exception() is None
+            if self._opened is not None:
+                self._opened.note_close()
             try:
                 self._run(self.processor.end())
                 self._tell_closing()

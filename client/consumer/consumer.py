@@ -128,6 +128,8 @@ class Consumer(ConsumerBase[V, K]):
         A static member keeps its partitions until its session timeout. With `leave=False` any member does.
         """
         self._drop_orphan()
+        if self._opened is not None:
+            self._opened.note_close()
         try:
             await self._close(leave=leave, told=False, is_orderly=sys.exception() is None)
         finally:

@@ -171,9 +171,13 @@ class Deduplicator:
         mark = self._mark_of(record)
         with self._lock:
             after = self._looked_up.pop((mark.owner, mark.ids[0]), 0)
-            # A record that was looked up before other sends, and is not marked yet, has been skipped.
+            # A record that was looked up before other sends, and is not marked yet, may have been skipped.
             are_shared = next(reversed(self._looked_up.values()), 0) >= after
-        self._mark_when_stored(mark, self._outputs.since(after), are_shared=are_shared)
+        sent = self._outputs.since(after)
+        for one in sent:
+            if one.withdrawn is not None and 0 < after < one.number:  # a later record was done first
+                raise one.withdrawn
+        self._mark_when_stored(mark, sent, are_shared=are_shared)
 
     def _mark_when_stored(self, mark: Mark, sent: Sequence[outputs.Outputs], *, are_shared: bool = False) -> None:
         if need_own_loop(sent):

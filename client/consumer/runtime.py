@@ -186,6 +186,11 @@ class ConsumerRuntime:
         elif self.settings.topics and self.queue is None:
             await self._follow(self.settings.topics)
 
+    def note_close(self) -> None:
+        """Note who closes the consumer. Call it in the application's own task or thread."""
+        if self.group is not None:
+            senders.note_close(self.group.outputs)
+
     async def finish(self, *, told: bool, is_orderly: bool) -> None:
         """Prepare to close. In a group, call the listener unless it was `told`, and commit.
 

@@ -122,6 +122,8 @@ class Outputs:
     """The failed futures that the program may still look at."""
     is_reported = False
     """A consumer has dealt with all failures, so the producer neither raises nor logs them."""
+    withdrawn: PenstockError | None = None
+    """The failure that the sender has got as an exception, for one of its inputs."""
     is_blamed = False
     """A job of a queue has used up an attempt for the failures."""
     input: Any = None
@@ -185,6 +187,7 @@ class Outputs:
 
     def withdraw(self) -> None:
         """Note that the sender itself gets the failures as an exception, so they concern nobody else."""
+        self.withdrawn = self.failure
         readers, self.readers, self.failure, self.is_reported = self.readers, (), None, True
         for reader in readers:
             reader.failed.pop(self, None)

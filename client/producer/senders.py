@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cached_property, partial
 from operator import attrgetter
 from types import NoneType
 from typing import Any
@@ -215,6 +215,8 @@ _NO_PRODUCER = ProducerHandle()
 current: ContextVar[Sender | None] = ContextVar("sender", default=None)
 _readers: list[Reader] = []
 forks.in_child(_readers.clear)
+ended_well = weakref.WeakSet[Reader]()
+"""The groups whose loop has returned, or is closing them. So it has gone on after the failures that it has seen."""
 
 
 def input_of_caller() -> object:
@@ -242,16 +244,23 @@ def flusher_here() -> Sender:
 
 
 def closer_here() -> Sender | None:
-    """Return the sender that closes a client, if it is known. A blocking close runs in a copy of its context."""
+    """Return the sender that closes a producer, if it is known. A blocking close runs in a copy of its context."""
     sender = current.get()
     is_caller = sender is not None and (sender.is_shared or sender.task() in (None, asyncio.current_task()))
     return sender if is_caller else None
 
 
-def is_closed_by_its_loop(reader: Reader) -> bool:
-    """Return whether the caller has polled this reader itself, and no uncaught exception is ending the program."""
-    closer = closer_here()
-    return closer is not None and closer.has_polled and reader in closer.readers and not hasattr(sys, "last_exc")
+def note_close(reader: Reader) -> None:
+    """Note that the caller closes this reader. That ends its loop well if the caller is that loop."""
+    sender, main = current.get(), threading.main_thread()
+    has_crashed = hasattr(sys, "last_exc") and not main.is_alive()  # atexit runs after an uncaught exception too
+    if sender is not None and reader in sender.readers and sender is sender_here() and not has_crashed:
+        ended_well.add(reader)
+
+
+def _note_end(reader: Reader, task: "asyncio.Future[object]") -> None:
+    if reader.failed and not task.cancelled() and task.exception() is None:
+        ended_well.add(reader)
 
 
 def outputs_here(producer: ProducerHandle, topic: str) -> Outputs:
@@ -337,6 +346,10 @@ def work_for(reader: Reader) -> None:
         sender = sender_here().changed()
         sender.readers, sender.has_polled = (*(one for one in sender.readers if one.is_open), reader), True
         current.set(sender)
+        if reader.is_group:
+            ended_well.discard(reader)
+            if isinstance(task := sender.task(), asyncio.Task):
+                task.add_done_callback(partial(_note_end, reader))
 
 
 @contextmanager

@@ -148,14 +148,16 @@ class ConsumerGroupReader:
 
         A close that `is_orderly` raises the failure of an output that the program has not seen. Any other comes with an
         exception, which may be such a failure, so the program does not count as having gone on after it. Nor does it
-        if another task or thread closes: the loop may have died of the failure.
+        if somebody else closes for a loop that has not returned: that may have died of the failure.
         """
         self.is_closing = True
         self._session.restarts.are_needed = lambda: True  # also for leaving
         self._session.restarts.resume()
         if is_orderly:
             self._commits.kept_ms = 0
-            if senders.is_closed_by_its_loop(self.outputs):
+            if self.outputs.failed:
+                await asyncio.sleep(0)  # the callbacks of a loop's task that has just ended come first
+            if self.outputs in senders.ended_well:
                 self._commits.forgive()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):

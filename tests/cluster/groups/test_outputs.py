@@ -633,3 +633,34 @@ async def test_a_skipped_record_does_not_keep_a_loop_from_going_past_a_failed_ma
 
     await asyncio.to_thread(program)
     assert await billing.committed() == 3
+
+
+async def test_a_close_commits_for_a_loop_whose_task_has_returned_after_its_flush_has_raised(billing, invoices):
+    async def relay():
+        await bill_the_first(consumer, producer, "missing")
+        with pytest.raises(UnknownTopicError):
+            await producer.flush()
+
+    async with Producer(invoices.bootstrap()) as producer, billing(auto_commit_interval_ms=NEVER_MS) as consumer:
+        await asyncio.create_task(relay())
+    assert await billing.committed() == 1
+
+
+async def test_a_failure_that_a_later_records_mark_has_raised_keeps_an_earlier_one_unmarked(billing, orders, tmp_path):
+    def program():
+        with (
+            Deduplicator(tmp_path / "billed.db") as once,
+            blocking.Producer(billing.bootstrap) as producer,
+            billing.blocking(auto_commit=False) as consumer,
+        ):
+            first, second = next(records := iter(consumer)), next(records)
+            once.seen(first)
+            producer.send_nowait(orders.topic, b"")
+            once.seen(second)
+            producer.send_nowait("missing", first.value)
+            for order in second, first:
+                with pytest.raises(UnknownTopicError):
+                    once.done(order)
+            assert not once.seen(first)
+
+    await asyncio.to_thread(program)
