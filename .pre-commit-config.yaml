@@ -20,7 +20,7 @@ repos:
         name: generated code is up to date
         entry: make proto-check
         language: system
-        files: \.proto$|_pb2(_grpc)?\.pyi?$|^node/listeners/kafka/(schemas|messages)/
+        files: \.proto$|_pb2(_grpc)?\.pyi?$|^node/kafka/(schemas|messages)/
         pass_filenames: false
       - id: make-check
         name: make check

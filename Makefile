@@ -176,7 +176,7 @@ $(BIOME): .ci/biome/package.json .ci/biome/package-lock.json
 	@touch $@
 
 check-scripts: $(BIOME) ## lint the console's scripts with Biome (needs Node.js)
-	@$(BIOME) lint --error-on-warnings --max-diagnostics none node/listeners/console/static
+	@$(BIOME) lint --error-on-warnings --max-diagnostics none node/console/static
 
 format: $(VENV)/.installed-dev ## format, and fix what can be fixed
 	@$(BIN)/ruff check --fix-only --quiet .
@@ -185,15 +185,15 @@ format: $(VENV)/.installed-dev ## format, and fix what can be fixed
 proto: $(VENV)/.installed-dev ## regenerate the stubs, the fields of topic settings and the messages of Kafka
 	@$(BIN)/python proto/generate.py
 	@$(BIN)/python proto/generate_settings.py
-	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate
+	@$(BIN)/python -m penstock.node.kafka.schemas.generate
 
 proto-check: $(VENV)/.installed-dev ## is the committed code that of the .proto files and layouts? buf lint
 	@$(BIN)/python proto/generate.py --check
 	@$(BIN)/python proto/generate_settings.py --check
-	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.generate --check
+	@$(BIN)/python -m penstock.node.kafka.schemas.generate --check
 
 kafka-layouts: $(VENV)/.installed-dev ## take the layouts of Kafka's messages from its pinned jar again (needs Maven): APIS='DescribeQuorum' adds some
-	@$(BIN)/python -m penstock.node.listeners.kafka.schemas.extract $(APIS)
+	@$(BIN)/python -m penstock.node.kafka.schemas.extract $(APIS)
 
 blocking: $(VENV)/.installed-dev ## regenerate the blocking client's methods from those of the asyncio client
 	@$(BIN)/python client/blocking/generate.py

@@ -15,7 +15,7 @@ from typing import Any
 
 from benchmarks.result import Load
 from benchmarks.system import UnavailableError
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 GO_VERSION = "1.27"
 """The oldest version that the programs' go.mod accept."""

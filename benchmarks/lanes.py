@@ -10,7 +10,7 @@ from collections.abc import Callable
 from benchmarks.pace import Stopwatch
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 
 class Lanes:

@@ -19,8 +19,8 @@ from benchmarks.registry import MODULES, prepare_client, system
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.machine import interpreter
 
 
 def run(name: str, workload: Workload, path: Path | None = None) -> Load:

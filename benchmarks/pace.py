@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from benchmarks.common.procfs import servers_cpu_s
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 SHORTEST_SLEEP_S = 0.001
 """uvloop's timers have a resolution of 1 ms; a shorter sleep busy-waits."""

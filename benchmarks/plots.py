@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from benchmarks.plan import can
 from benchmarks.registry import CEILING, PRODUCT
 from benchmarks.summary import LATENCY_KINDS, Spread, Summary
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

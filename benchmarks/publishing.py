@@ -20,7 +20,7 @@ from benchmarks.summary import figures
 from benchmarks.system import UnavailableError
 from benchmarks.systems.penstock import PenstockSystem
 from benchmarks.workloads import ACKS_ALL, Workload
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 
 WARM_S = 1.5
 

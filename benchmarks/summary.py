@@ -13,7 +13,7 @@ from benchmarks.archive import Results, Run
 from benchmarks.registry import BASELINE, CEILING, CONTROL, PRODUCT
 from benchmarks.result import Load
 from benchmarks.workloads import ROUNDS, Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", "senders", "commits", "queue", "queue_tail", *ROUNDS}
 PERCENTS = {"p50_ms": 50.0, "p99_ms": 99.0, "p99.9_ms": 99.9}

@@ -8,7 +8,7 @@ histogram of its latencies.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 LEAST_S = 45.0
 """A JVM with less load is not warm, however steady its latency looks."""

@@ -15,7 +15,7 @@ def main() -> None:
 
     begin_loading()
     try:
-        from penstock.client import cli  # noqa: PLC0415  see above
+        from penstock import cli  # noqa: PLC0415  see above
 
         cli.main()
     except KeyboardInterrupt:  # typer handles it only once it is imported, and while it runs a command

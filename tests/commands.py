@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from penstock.client import cli
+from penstock import cli
 from tests import forks
 
 Capture = pytest.CaptureFixture[str]
@@ -64,7 +64,7 @@ def run_command(
 
 def command_line(*arguments: object) -> list[str]:
     """Return the words that start `penstock` with these arguments as a process, quickly: see `tests.forks`."""
-    return [*forks.program("penstock.client.cli"), *map(str, arguments)]
+    return [*forks.program("penstock"), *map(str, arguments)]
 
 
 def run_process(

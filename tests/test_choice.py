@@ -160,7 +160,7 @@ def test_the_tests_of_code_that_reads_a_constant_come_last():
 @pytest.mark.parametrize(
     ("user", "text", "file"),
     [
-        ("client/cli/nouns.py", 'A = "a.b groups.group"', "client/cli/groups/group.py"),
+        ("cli/nouns.py", 'A = "a.b groups.group"', "cli/groups/group.py"),
         ("tests/a/test_a.py", 'run("program")', "tests/a/program.py"),
         ("tests/a/test_a.py", 'start("--include tests.b.program")', "tests/b/program.py"),
         ("tests/a/test_a.py", 'HERE / "program.py"', "tests/b/program.py"),

@@ -35,7 +35,7 @@ from tests.violation import Violation
 pytestmark = pytest.mark.long
 
 TESTS = Path(__file__).parent
-PRODUCT = ("proto", "storage", "raft", "client", "node", "chaos")
+PRODUCT = ("proto", "storage", "raft", "client", "backup", "mirror", "node", "cli", "chaos")
 MODULES = [
     importlib.import_module(".".join(path.relative_to(TESTS.parent).with_suffix("").parts))
     for pattern in ("*mutants.py", "broken*.py", "broken/[a-z]*.py")

@@ -22,9 +22,9 @@ from pathlib import Path
 from benchmarks.availability.failover_phases import SLOW_S, Try, moments_in, usual_phases
 from benchmarks.common.cluster import new_cluster
 from benchmarks.pace import SHORTEST_SLEEP_S
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, ClusterDescription, Delivery, PenstockError, Producer
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.network.catalog import NO_LEADER, LeaderAndEpoch
 from penstock.client.network.metadata import MetadataUpdater

@@ -33,7 +33,7 @@ from benchmarks.common.disks import NoDiskError, check_disk, sync_latency
 from benchmarks.common.procfs import usage
 from benchmarks.peers.celery_site import Shape, Site, site
 from benchmarks.peers.redis_server import SYNCED, NoRedisError, redis_server
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 
 REDIS = "Redis"
 CLUSTERS = {"one node": 1, "three nodes": 3}

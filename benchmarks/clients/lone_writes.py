@@ -21,8 +21,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from benchmarks.common.cluster import new_cluster
+from penstock.cli.bench.machine import interpreter
 from penstock.client import blocking
-from penstock.client.bench.machine import interpreter
 
 WRITER = Path(__file__).with_name("lone_writer.py")
 TOPIC = "lone"

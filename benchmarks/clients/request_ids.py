@@ -14,8 +14,8 @@ import lmdb
 
 from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import usage
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, Producer
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.storage.disk_space import OVERHEAD
 from penstock.storage.layout import DATABASES

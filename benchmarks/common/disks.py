@@ -5,7 +5,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 MEMORY_FILESYSTEMS = {"tmpfs", "ramfs", "devtmpfs"}
 SYNCS = 200

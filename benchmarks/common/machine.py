@@ -10,7 +10,7 @@ from typing import Any
 
 from benchmarks.common.disks import check_disk, sync_latency
 from penstock import __version__
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 
 PACKAGES = ("grpcio", "protobuf", "lmdb", "uvloop", "confluent-kafka")
 _ROOT = Path(__file__).resolve().parents[2]

@@ -20,8 +20,8 @@ from typing import Any
 import grpc
 
 from benchmarks.common.procfs import usage
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

@@ -27,8 +27,8 @@ from typing import Any
 
 from penstock.chaos.member.plan import MemberPlan
 from penstock.chaos.workload.lives import Life, Nursery, Told
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, Producer
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

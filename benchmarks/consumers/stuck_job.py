@@ -22,8 +22,8 @@ from google.protobuf.duration_pb2 import Duration
 from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import usage
 from benchmarks.common.queue_calls import Queue, new_queue
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, Producer
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.limits import MAX_LEASE_MS, MAX_OPEN_JOBS, NOT_BEFORE_HEADER
 from penstock.v1.queue_service_pb2 import Job, QueueSettings

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from benchmarks.features.checks import WAIT_S, NotDoneError, expect
 from benchmarks.features.site import Site
-from penstock.client import cli
+from penstock import cli
 
 PENSTOCK = (sys.executable, "-m", "penstock")
 KCAT = "kcat"

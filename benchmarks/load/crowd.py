@@ -25,8 +25,8 @@ from typing import NamedTuple
 
 from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import page_faults, usage
+from penstock.cli.bench.machine import interpreter, patient_gc
 from penstock.client import Admin, BatchDelivery, BufferFullError, Producer
-from penstock.client.bench.machine import interpreter, patient_gc
 
 TOPIC, PARTITIONS, RETENTION_BYTES = "crowd", 12, 128 << 20
 RECORD_BYTES = 1024

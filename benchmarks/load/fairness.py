@@ -15,11 +15,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from benchmarks.common.cluster import new_cluster
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.machine import interpreter
+from penstock.cli.bench.producers import LoadGenerator, SubprocessProducerPool
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client import Admin
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import interpreter
-from penstock.client.bench.producers import LoadGenerator, SubprocessProducerPool
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.producer.options import ProducerOptions
 
 QUIET, HEAVY = "quiet", "heavy"

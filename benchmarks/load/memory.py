@@ -14,11 +14,11 @@ from pathlib import Path
 
 from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import usage
+from penstock.cli.bench.machine import interpreter
+from penstock.cli.bench.producers import SubprocessProducerPool
+from penstock.cli.bench.report import BenchmarkCounters
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client import Admin
-from penstock.client.bench.machine import interpreter
-from penstock.client.bench.producers import SubprocessProducerPool
-from penstock.client.bench.report import BenchmarkCounters
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 from penstock.client.producer.options import ProducerOptions
 

@@ -19,10 +19,10 @@ from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import usage
 from benchmarks.load.kafka_flood import RECORD_BYTES, Flooded, flood
 from benchmarks.load.memory import Peaks
+from penstock.cli.bench.machine import interpreter
+from penstock.cli.bench.producers import SubprocessProducerPool
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client import Admin
-from penstock.client.bench.machine import interpreter
-from penstock.client.bench.producers import SubprocessProducerPool
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 
 HEAVY, SMALL = "heavy", "small"

@@ -15,8 +15,8 @@ from functools import partial
 from time import perf_counter
 from typing import Literal
 
+from penstock.cli.bench.histogram import LatencyHistogram
 from penstock.client import Admin, BufferFullError, Consumer, Delivery, Position, Producer
-from penstock.client.bench.histogram import LatencyHistogram
 from penstock.protocol.errors import PenstockError
 
 TURN_S = 0.01

@@ -20,11 +20,11 @@ from typing import Any
 import grpc
 
 from benchmarks.common.cluster import new_cluster
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.machine import interpreter
+from penstock.cli.bench.producers import LoadGenerator
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client import Admin
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import interpreter
-from penstock.client.bench.producers import LoadGenerator
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.calls import from_call
 from penstock.v1 import producer_service_pb2 as pb

@@ -32,8 +32,8 @@ from typing import NamedTuple
 from benchmarks.availability.failover import TOPIC, Trial, steady_load
 from benchmarks.common.checkout import Checkout, CheckoutError
 from benchmarks.common.procfs import usage
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, Producer
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import HOST, make_plan
 from penstock.client.local.ports import free_ports, ports_from

@@ -29,8 +29,8 @@ from kafka import KafkaAdminClient
 
 from benchmarks.metadata import watched_node
 from benchmarks.metadata.scale import several
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, TopicPartition
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import HOST, make_plan
 from penstock.client.local.ports import free_ports

@@ -18,15 +18,15 @@ from statistics import median
 from types import SimpleNamespace
 from typing import Any
 
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.node.cluster.controller.placement import count_replicas
 from penstock.node.cluster.controller.topics import plan_create
-from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.messages.metadata import MetadataRequest
-from penstock.node.listeners.kafka.metadata import answer
+from penstock.node.kafka.api import ConnectionState, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.messages.metadata import MetadataRequest
+from penstock.node.kafka.metadata import answer
 from penstock.raft.metadata import state
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo

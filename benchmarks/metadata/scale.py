@@ -27,10 +27,10 @@ import grpc
 from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import Usage, usages
 from benchmarks.consumers.groups import OWN_CHANNEL, Cluster, all_assigned, beats, end, new_member
+from penstock.cli.bench.machine import interpreter
+from penstock.cli.bench.producers import LoadGenerator
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client import Admin, PartitionDescription
-from penstock.client.bench.machine import interpreter
-from penstock.client.bench.producers import LoadGenerator
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client.local.cluster import DevCluster
 from penstock.v1 import cluster_service_pb2, cluster_service_pb2_grpc
 

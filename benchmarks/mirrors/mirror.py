@@ -29,7 +29,7 @@ from typing import NamedTuple
 from benchmarks.mirrors.mirror_clients import DataSet
 from benchmarks.mirrors.mirror_sites import KAFKA, MIRROR_MAKER, PENSTOCK, RESTORE, Copy, Sites
 from benchmarks.system import UnavailableError
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 
 WAYS = (RESTORE, KAFKA, PENSTOCK, MIRROR_MAKER)
 RATE = 5_000

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]  # exports are not marked
 
-from penstock.client.bench.workload import make_values
+from penstock.cli.bench.workload import make_values
 
 STALLED_S = 120.0
 """The run fails if a step makes no progress for this long."""

@@ -20,14 +20,14 @@ from benchmarks.mirrors.mirror_clients import LAG_PARTITIONS, STALLED_S, DataSet
 from benchmarks.peers.kafka import config
 from benchmarks.peers.kafka.brokers import Brokers, tethered
 from benchmarks.peers.kafka.mirror_maker import MirrorMakerWorker
+from penstock.cli.bench.histogram import LatencyHistogram
 from penstock.client import blocking
-from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.ports import free_ports
 from penstock.protocol.errors import PenstockError
 
 RESTORE, KAFKA, PENSTOCK, MIRROR_MAKER = "backup restore", "from Kafka", "from Penstock", "MirrorMaker 2"
-PENSTOCK_COMMAND = (sys.executable, "-m", "penstock.client.cli")
+PENSTOCK_COMMAND = (sys.executable, "-m", "penstock")
 POLL_S = 0.05
 WARM_S = 3
 """The records of these first seconds are a warm-up, and their lag does not count."""

@@ -22,7 +22,7 @@ import uvloop
 
 from benchmarks.drive import tune_process
 from benchmarks.requests.wired_nodes import TOPIC, WiredNode, image_of, leader_of, locator_of, start, wires
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.network.in_flight_limit import InFlightLimit

@@ -16,7 +16,7 @@ from statistics import median
 
 from benchmarks.requests.encryption_clients import CLIENTS, Client, Topic
 from benchmarks.requests.encryption_side import Result, Side
-from penstock.client.bench.machine import interpreter, patient_gc
+from penstock.cli.bench.machine import interpreter, patient_gc
 
 PLAIN, TLS = "plain", "TLS"
 Results = dict[tuple[str, str], list[Result]]

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
+from penstock.cli.bench.consumers import ThroughputConsumer
+from penstock.cli.bench.producers import LoadGenerator
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan, make_values
 from penstock.client import TopicPartition as Partition
-from penstock.client.bench.consumers import ThroughputConsumer
-from penstock.client.bench.producers import LoadGenerator
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan, make_values
 
 PARTITIONS = 6
 STALLED_S = 60.0

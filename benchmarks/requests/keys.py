@@ -43,7 +43,7 @@ from benchmarks.requests.keys_systems import (
 )
 from benchmarks.system import System, UnavailableError
 from benchmarks.systems.penstock import BaselineSystem, PenstockSystem
-from penstock.client.bench.machine import interpreter, patient_gc
+from penstock.cli.bench.machine import interpreter, patient_gc
 
 TURN_S = 1.0
 BULK_RECORDS = 300_000

@@ -23,15 +23,15 @@ import uvloop
 
 from benchmarks.drive import tune_process
 from benchmarks.requests.wired_nodes import NODES, TOPIC, image_of, locator_of
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
-from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
-from penstock.node.listeners.kafka.server.connection import KafkaConnection
-from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
-from penstock.node.listeners.kafka.wire import WriteBuffer, put_cdata, put_string
+from penstock.node.kafka.api import HandlerDependencies, HandlerState
+from penstock.node.kafka.server.connection import KafkaConnection
+from penstock.node.kafka.server.listener_state import KafkaListenerState
+from penstock.node.kafka.wire import WriteBuffer, put_cdata, put_string
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import wall_ms

@@ -28,7 +28,7 @@ from typing import NamedTuple
 from benchmarks.common.procfs import disk_io, usage
 from benchmarks.storage.aging_client import KIB, MIB, Batch, Client
 from benchmarks.storage.aging_nodes import KafkaNode, Node, PenstockNode, new_node
-from penstock.client.bench.machine import interpreter
+from penstock.cli.bench.machine import interpreter
 
 GIGABYTE = 10**9
 OLD_BATCH_BYTES = 16 * KIB

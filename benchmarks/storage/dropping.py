@@ -23,9 +23,9 @@ from pathlib import Path
 
 from benchmarks.common.procfs import PROC, usage
 from benchmarks.storage.aging_nodes import disk_bytes
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, BufferFullError, Producer
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

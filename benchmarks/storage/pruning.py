@@ -14,12 +14,12 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from penstock.client.backup.create.prune_job import prune_all
-from penstock.client.backup.formats import backup_format
-from penstock.client.backup.formats.backup_format import BackupManifest, PartitionBackup, TopicBackup
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.backup_plan import DAY_MS
-from penstock.client.backup.plans.expiry import KeptBackups, expiry, outline_of
+from penstock.backup.create.prune_job import prune_all
+from penstock.backup.formats import backup_format
+from penstock.backup.formats.backup_format import BackupManifest, PartitionBackup, TopicBackup
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.backup_plan import DAY_MS
+from penstock.backup.plans.expiry import KeptBackups, expiry, outline_of
 
 EVERY_MS = 300_000
 FIRST_MS = 20_000 * DAY_MS

@@ -25,8 +25,8 @@ from pathlib import Path
 from benchmarks.common.cluster import new_cluster
 from benchmarks.common.procfs import PROC
 from benchmarks.storage.dropping import GIGABYTE, open_loop
+from penstock.cli.bench.machine import interpreter
 from penstock.client import Admin, Consumer, PenstockError, Producer, TopicPartition
-from penstock.client.bench.machine import interpreter
 from penstock.client.local.cluster import DevCluster
 
 LARGE = TopicPartition("large", 0)

@@ -16,14 +16,14 @@ from benchmarks.common.cluster import serving
 from benchmarks.common.procfs import usage
 from benchmarks.storage.tier_bucket import LOCATION, CountingBucket, Traffic, counting_bucket
 from benchmarks.storage.tier_history import CONFIG, KEPT, RUN_MS, TOPIC, HistoryOwner, HistorySize, HistoryWriter
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.concurrency import for_each
+from penstock.backup.formats.backup_format import BackupManifest, OffsetGap, empty_batches
+from penstock.backup.formats.tier_format import sequence_of
+from penstock.backup.locations.repository import NOTICE
+from penstock.backup.plans.pack_plan import MERGED_RUNS
+from penstock.backup.plans.restore_plan import mark_of
 from penstock.client import Admin, Consumer, Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.formats.backup_format import BackupManifest, OffsetGap, empty_batches
-from penstock.client.backup.formats.tier_format import sequence_of
-from penstock.client.backup.locations.repository import NOTICE
-from penstock.client.backup.plans.pack_plan import MERGED_RUNS
-from penstock.client.backup.plans.restore_plan import mark_of
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

@@ -16,8 +16,8 @@ from functools import cache, lru_cache, partial
 from itertools import pairwise, takewhile
 
 from benchmarks.storage.tier_bucket import BucketObject, CountingBucket
-from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.create.prune_job import KeptBackups
+from penstock.backup.formats.backup_format import (
     METADATA,
     BackupManifest,
     BackupSegment,
@@ -29,9 +29,9 @@ from penstock.client.backup.formats.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.formats.log_end import LogId
-from penstock.client.backup.formats.tier_catalog import IndexRow, StoredIndexes, encode_indexes
-from penstock.client.backup.formats.tier_format import (
+from penstock.backup.formats.log_end import LogId
+from penstock.backup.formats.tier_catalog import IndexRow, StoredIndexes, encode_indexes
+from penstock.backup.formats.tier_format import (
     NO_NONCE,
     IndexEntry,
     TierObjectName,
@@ -40,8 +40,8 @@ from penstock.client.backup.formats.tier_format import (
     spare_of,
     with_table,
 )
-from penstock.client.backup.locations.index_tree import IndexWriter
-from penstock.client.backup.plans.pack_plan import MERGED_RUNS, MERGES, PACK_BYTES
+from penstock.backup.locations.index_tree import IndexWriter
+from penstock.backup.plans.pack_plan import MERGED_RUNS, MERGES, PACK_BYTES
 from penstock.internal.v1.data_pb2 import RestoreBatchesRequest, StoredBatch
 from penstock.internal.v1.tiers_pb2 import TierIndexes
 from penstock.protocol.batch import NewRecord, ProducerStamp, build

@@ -8,12 +8,12 @@ import sys
 
 from benchmarks.storage.tier_bucket import LOCATION
 from benchmarks.storage.tier_history import KEPT
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.backup_run import back_up
-from penstock.client.backup.formats.backup_format import BackupManifest
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.cli.tools.backup import now_ms, pace_of  # so the process has the command's modules in memory
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.backup_run import back_up
+from penstock.backup.formats.backup_format import BackupManifest
+from penstock.backup.locations.repository import BackupRepository
+from penstock.cli.tools.backup import now_ms, pace_of  # so the process has the command's modules in memory
 
 
 class _ShiftedAdmin(BackupAdmin):

@@ -22,7 +22,7 @@ from benchmarks.system import Driver, System
 from benchmarks.systems.limit_client import RECORD_OVERHEAD, Client, Reader
 from benchmarks.systems.limit_wire import CREATE, FRAME, LIVE, method
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 from penstock.client.local.ports import free_ports
 from penstock.v1 import record_pb2 as pb
 

@@ -23,6 +23,7 @@ from benchmarks.result import Load
 from benchmarks.system import Driver, System, UnavailableError
 from benchmarks.systems import penstock_queues, penstock_senders
 from benchmarks.workloads import Workload
+from penstock.cli.bench.histogram import LatencyHistogram
 from penstock.client import (
     Acl,
     Admin,
@@ -34,7 +35,6 @@ from penstock.client import (
     Producer,
     Transaction,
 )
-from penstock.client.bench.histogram import LatencyHistogram
 from penstock.client.certificates.names import user_environment
 from penstock.client.local import security
 from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError

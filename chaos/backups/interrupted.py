@@ -11,7 +11,7 @@ import sys
 import time
 from typing import Any
 
-from penstock.client.backup.calls.leaders import BackupLeaders
+from penstock.backup.calls.leaders import BackupLeaders
 
 COMMAND = (sys.executable, "-P", "-m", "penstock.chaos.backups.interrupted")
 KILL, STALL, STALL_ALWAYS = INTERRUPTIONS = ("kill-in-pause", "stall-in-pause", "stall-in-each-pause")

@@ -4,8 +4,6 @@ The workers of a prefix are one consumer group, so one of them gets each letter.
 after the letters before it are reported. Never changes a queue or a letter, and never makes a worker wait to stop.
 """
 
-import importlib
-import sys
 import threading
 import time
 from collections import defaultdict
@@ -45,12 +43,6 @@ FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 1_000, 15_000
 """The first and the longest pause after an error."""
 REFUSED_S = 60.0
 """The pause when a quota or the rights allow no group."""
-
-
-def adapt() -> None:
-    """Adapt Celery's worker, if this process has loaded it. Each new transport calls this."""
-    if "celery.worker.consumer" in sys.modules:
-        importlib.import_module("penstock.client.celery.failures").connect()
 
 
 class Letter(NamedTuple):

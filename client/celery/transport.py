@@ -1,5 +1,6 @@
 """The class that kombu loads: it connects, and passes the messages of its channels to their consumers."""
 
+import sys
 import time
 from typing import Any
 
@@ -7,7 +8,7 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 
 from penstock import __version__
 from penstock.client import OutcomeUnknownError, UnavailableError
-from penstock.client.celery import dead_letters, flower, tokens, worker
+from penstock.client.celery import flower, tokens, worker
 from penstock.client.celery.bell import Bell
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
@@ -41,7 +42,10 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
         self._turn = 0
         """The index of the channel that is asked first for a message."""
         worker.adapt()
-        dead_letters.adapt()
+        if "celery.worker.consumer" in sys.modules:
+            from penstock.client.celery import failures  # noqa: PLC0415  kombu may be used without Celery
+
+            failures.connect()
         tokens.adapt()
         flower.adapt(client)
 

@@ -165,8 +165,8 @@ def mirror(options: list[str]) -> int:
     If it exited, Kubernetes would restart it and it would retake the topics.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # a container's first process ignores SIGTERM by default
-    from penstock.client import cli  # noqa: PLC0415  a check of health has no time for it
-    from penstock.client.cli.mirror.mirror import EXIT_REPLACED  # noqa: PLC0415  the same
+    from penstock import cli  # noqa: PLC0415  a check of health has no time for it
+    from penstock.cli.mirror.mirror import EXIT_REPLACED  # noqa: PLC0415  the same
 
     code = cli.run(["mirror", "run", *options])
     if code == EXIT_REPLACED:

@@ -18,10 +18,10 @@ from typing import Any, cast
 import typer
 
 from docs.site import ROOT
-from penstock.client import cli
+from penstock import cli
 from penstock.client.admin.topic_config import config_message, config_of
 from penstock.node import main as server
-from penstock.node.listeners.kafka.differences import AREAS, Difference
+from penstock.node.kafka.differences import AREAS, Difference
 from penstock.node.settings.config import NodeLimits
 from penstock.node.settings.keys import KEYS
 from penstock.protocol.topic_settings import FIRST_NODE_COUNT_FOR_TWO, TOPIC_SETTINGS

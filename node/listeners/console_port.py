@@ -7,19 +7,19 @@ from typing import Any
 from google.protobuf.descriptor_pool import Default
 from google.protobuf.message_factory import GetMessageClass
 
-from penstock.node.listeners.console.authentication import ConsoleAuthenticator
-from penstock.node.listeners.console.gateway import GatewayMethod, JsonGrpcGateway
-from penstock.node.listeners.console.groups import ConsoleGroupsService
-from penstock.node.listeners.console.listener import ConsoleListener, ConsoleListenerState, static_files
-from penstock.node.listeners.console.nodes import ConsoleNodesService
-from penstock.node.listeners.console.records.process import RecordProcess
-from penstock.node.listeners.console.records.publishing import ConsolePublishingService
-from penstock.node.listeners.console.records.search import RecordSources
-from penstock.node.listeners.console.records.service import ConsoleRecordsService
-from penstock.node.listeners.console.rules import PUBLIC, RULES
-from penstock.node.listeners.console.service import ConsoleDependencies, ConsoleService
-from penstock.node.listeners.console.sessions import LoginSessions
-from penstock.node.listeners.console.settings import ConsoleSettingsService
+from penstock.node.console.authentication import ConsoleAuthenticator
+from penstock.node.console.gateway import GatewayMethod, JsonGrpcGateway
+from penstock.node.console.groups import ConsoleGroupsService
+from penstock.node.console.listener import ConsoleListener, ConsoleListenerState, static_files
+from penstock.node.console.nodes import ConsoleNodesService
+from penstock.node.console.records.process import RecordProcess
+from penstock.node.console.records.publishing import ConsolePublishingService
+from penstock.node.console.records.search import RecordSources
+from penstock.node.console.records.service import ConsoleRecordsService
+from penstock.node.console.rules import PUBLIC, RULES
+from penstock.node.console.service import ConsoleDependencies, ConsoleService
+from penstock.node.console.sessions import LoginSessions
+from penstock.node.console.settings import ConsoleSettingsService
 from penstock.node.listeners.grpc_servers import GrpcServers
 from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.parts.context import NodeContext

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from importlib import import_module
 from typing import Protocol
 
+from penstock.node.kafka.api import HandlerDependencies
+from penstock.node.kafka.server.listener import KafkaListener
+from penstock.node.kafka.startup_gate import startup_gate
 from penstock.node.listeners.grpc_servers import GrpcServers
-from penstock.node.listeners.kafka.api import HandlerDependencies
-from penstock.node.listeners.kafka.server.listener import KafkaListener
-from penstock.node.listeners.kafka.startup_gate import startup_gate
 from penstock.node.network.http_origins import OriginPolicy
 from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.parts.context import NodeContext

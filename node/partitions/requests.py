@@ -32,7 +32,7 @@ class AppendRequest(NamedTuple):
     """Whether the producer will list this partition in its request to end the batch's transaction (rule 33 of
     docs/internals/replication-rules.md)."""
     continues_sequence: bool = False
-    """Whether the producer keeps its sequence in a new epoch (node/listeners/kafka/records/sequences.py)."""
+    """Whether the producer keeps its sequence in a new epoch (node/kafka/records/sequences.py)."""
 
 
 class DeadLetterAppend(AppendRequest):

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from functools import partial
 
-from penstock.client.backup.errors import BackupError
+from penstock.backup.errors import BackupError
 from penstock.internal.v1 import repair_pb2_grpc
 from penstock.node.cluster.vitals.conditions import HealthCondition, highest, of_damage, of_key_indexes, of_wear
 from penstock.node.partitions import Partition

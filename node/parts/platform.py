@@ -20,7 +20,7 @@ from typing import Protocol, TypeVar
 import grpc
 
 from penstock._build import commit
-from penstock.client.backup.locations.object_store import ObjectStore, open_store
+from penstock.backup.locations.object_store import ObjectStore, open_store
 from penstock.node.cluster.peers import channel_to, consensus_channel, refuses
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
 from penstock.node.partitions.scrub import findings

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 
 from penstock.internal.v1 import console_pb2 as pb
 from penstock.internal.v1 import console_records_pb2 as records
-from penstock.node.listeners.console.rules import PUBLIC
+from penstock.node.console.rules import PUBLIC
 from penstock.v1 import access_service_pb2 as access
 from tests.access import grpc_requests
 from tests.access.world import World

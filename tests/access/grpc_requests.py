@@ -10,8 +10,8 @@ from google.protobuf.message import Message
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
-from penstock.client.backup.formats.backup_format import BackupSegmentBuilder
-from penstock.client.backup.formats.tier_format import TierObjectName, with_table
+from penstock.backup.formats.backup_format import BackupSegmentBuilder
+from penstock.backup.formats.tier_format import TierObjectName, with_table
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import NewRecord, build

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from penstock.client.cli import run
+from penstock.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

@@ -6,10 +6,10 @@ import shlex
 import pytest
 
 from penstock.client import AccessDeniedError, Acl, AclFilter, Admin, blocking
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
 from tests.access import test_commands
 from tests.cluster.mirrors.test_later_acls import running
 from tests.commands import Commands

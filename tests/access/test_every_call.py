@@ -9,8 +9,8 @@ import pytest
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
-from penstock.node.listeners.console.rules import RULES
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.console.rules import RULES
+from penstock.node.kafka.server.versions import APIS
 from penstock.node.schemas.rest.routes import RegistryRouter
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

@@ -14,9 +14,9 @@ import penstock.node.broker  # noqa: F401  it loads the descriptors of all servi
 from penstock.node.guard.access import call_rules
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, READ, READ_USERS
 from penstock.node.guard.access.decisions import RequiredPermission, allows
-from penstock.node.listeners.kafka import authorization
-from penstock.node.listeners.kafka.admin.security import ALLOW, DENY, LITERAL, PREFIXED, acl_of_creation
-from penstock.node.listeners.kafka.messages.create_acls import AclCreation
+from penstock.node.kafka import authorization
+from penstock.node.kafka.admin.security import ALLOW, DENY, LITERAL, PREFIXED, acl_of_creation
+from penstock.node.kafka.messages.create_acls import AclCreation
 from penstock.raft.metadata.access import AclInfo
 from penstock.raft.metadata.command import READ_USERS_LEVEL
 from penstock.v1 import access_service_pb2 as v1

@@ -13,15 +13,15 @@ from pathlib import Path
 import grpc
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.cli import run
 from penstock.client import Acl, Admin
-from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
-from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.acls import copy_acls
-from penstock.client.mirror.penstock_source.source import PenstockSource
+from penstock.mirror.acls import copy_acls
+from penstock.mirror.penstock_source.source import PenstockSource
 from penstock.node.guard.access.call_rules import RULES
 from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as pb

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
+from penstock.cli import run
 from penstock.client import AccessDeniedError, tls
 from penstock.client.blocking import Admin
-from penstock.client.cli import run
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.new_administrator import FILE

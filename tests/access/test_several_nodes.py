@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import pytest
 
+from penstock.cli.settings import Settings
 from penstock.client import Admin, blocking
-from penstock.client.cli.settings import Settings
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

@@ -11,7 +11,7 @@ from benchmarks.peers.jetstream_servers import Server, Servers
 from benchmarks.registry import driver, system
 from benchmarks.system import UnavailableError
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 pytestmark = pytest.mark.nightly
 

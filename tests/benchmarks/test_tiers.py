@@ -5,8 +5,8 @@ import pytest
 from benchmarks.storage.tier_aims import CHECK_REQUESTS, NODE, SERVICE, measure_seek, measure_service
 from benchmarks.storage.tier_bucket import PAGE_OBJECTS, BucketObject, CountingBucket, RequestKind
 from benchmarks.storage.tier_history import HistorySize
-from penstock.client.backup.locations.index_tree import FANOUT
-from penstock.client.backup.plans.pack_plan import MERGED_RUNS, MERGES
+from penstock.backup.locations.index_tree import FANOUT
+from penstock.backup.plans.pack_plan import MERGED_RUNS, MERGES
 
 pytestmark = pytest.mark.long
 

@@ -5,7 +5,7 @@ import pytest
 from benchmarks.summary import Summary
 from benchmarks.table import machine_lines
 from benchmarks.warmth import LEAST_S, MOST_S, WarmUp, describe, ended, is_steady
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 from tests.benchmarks.fakes import results, run, workload
 
 pytestmark = pytest.mark.long

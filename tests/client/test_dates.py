@@ -7,12 +7,12 @@ import typer
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.cli.common.times import parse_time
-from penstock.client.cli.records.input.entries import ColumnError, ColumnMapping
+from penstock.cli.common.times import parse_time
 from penstock.client.consumer.options import setting_of
 from penstock.client.date_formats import DateError, parse_date, parse_time_of_day, parse_timestamp
 from penstock.client.errors import InvalidRequestError
 from penstock.client.places import PositionSyntaxError, parse_moment, parse_place
+from penstock.client.text.entries import ColumnError, ColumnMapping
 
 MS = 1_768_296_600_000
 """2026-01-13T09:30:00Z."""

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.copying.merge_queue import TimestampMergeQueue
+from penstock.cli.copying.merge_queue import TimestampMergeQueue
 from penstock.client.records import Record
 
 

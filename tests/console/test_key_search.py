@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from penstock.client import Schema, blocking
 from penstock.internal.v1 import console_records_pb2 as pb
-from penstock.node.listeners.console.records.search import MAX_RECORDS
+from penstock.node.console.records.search import MAX_RECORDS
 from penstock.v1 import access_service_pb2 as access
 from tests.access.console_caller import ConsoleCaller
 from tests.console.conftest import PASSWORD, WAIT_MS

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Page, Route
 
-from penstock.node.listeners.console.listener import static_files
+from penstock.node.console.listener import static_files
 from tests.console.browser import browser, chromium
 
 pytestmark = pytest.mark.long

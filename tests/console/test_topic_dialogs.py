@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from penstock.client.admin.topic_config import config_message, config_of
-from penstock.node.listeners.console.setting_plans import SHOWN
+from penstock.node.console.setting_plans import SHOWN
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as queues
 from penstock.v1 import topic_service_pb2 as pb

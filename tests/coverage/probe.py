@@ -22,11 +22,11 @@ JOURNAL = "PENSTOCK_COVERAGE_JOURNAL"
 CHECKOUT = "PENSTOCK_COVERAGE_CHECKOUT"
 """The variable that names the checkout. Code elsewhere, such as an unpacked release, is not measured."""
 FOLDERS = (
-    *("storage", "raft", "node", "client", "proto/penstock", "penstock", "testing", "chaos"),
+    *("storage", "raft", "node", "client", "backup", "mirror", "cli", "proto/penstock", "penstock", "testing", "chaos"),
     *("benchmarks", "deploy", "examples", "docs/site"),
 )
 """What is measured. coverage.py resolves the links in penstock/, so each file has one name."""
-GENERATED = ("*_pb2.py", "*_pb2_grpc.py", "node/listeners/kafka/messages/*")
+GENERATED = ("*_pb2.py", "*_pb2_grpc.py", "node/kafka/messages/*")
 CACHE = "build/coverage/cache"
 
 

@@ -18,9 +18,9 @@ Users = dict[str, set[str]]
 """For each file, those that use it. All paths are relative to the checkout."""
 
 CHECKS_OF_PAGES = ("tests/docs/test_references.py", "tests/docs/test_site.py")
-_PACKAGES = ("storage", "raft", "node", "client", "testing", "chaos")
+_PACKAGES = ("storage", "raft", "node", "client", "backup", "mirror", "cli", "testing", "chaos")
 """The top folders that penstock/ links to."""
-_NOUNS = "client/cli/nouns.py"
+_NOUNS = "cli/nouns.py"
 """It loads the modules of the commands, which it lists in strings."""
 _FROM = re.compile(r"^[ \t]*from ([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
 _IMPORT = re.compile(r"^[ \t]*import ([\w.]+)", re.MULTILINE)

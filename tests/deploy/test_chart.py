@@ -13,8 +13,8 @@ import yaml
 from typer.main import get_command
 
 from deploy.docker.container import complete
-from penstock.client.cli.mirror.source_options import source_of
-from penstock.client.cli.tools.backup import app as backup_commands
+from penstock.cli.mirror.source_options import source_of
+from penstock.cli.tools.backup import app as backup_commands
 from penstock.node.guard.access.first_administrator import read_token
 from penstock.node.settings.config import NodeConfig, load
 from tests.docs.repository import ROOT

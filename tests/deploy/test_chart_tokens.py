@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from deploy.helm.penstock.files import hooks
+from penstock.cli import run
+from penstock.cli.mirror.source_options import source_of
 from penstock.client import blocking, tls
-from penstock.client.cli import run
-from penstock.client.cli.mirror.source_options import source_of
 from penstock.client.local import security as local_security
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

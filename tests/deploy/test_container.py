@@ -16,9 +16,9 @@ import pytest
 import yaml
 
 from deploy.docker.container import SetupError, complete, format_command, founds_cluster, is_healthy, non_voters, start
+from penstock.cli.mirror.mirror import EXIT_REPLACED
+from penstock.cli.mirror.source_options import source_of
 from penstock.client.blocking import Admin, Consumer, Producer
-from penstock.client.cli.mirror.mirror import EXIT_REPLACED
-from penstock.client.cli.mirror.source_options import source_of
 from penstock.client.local.ports import free_ports
 from penstock.node.settings.config import load
 from penstock.raft.journal import RaftJournal

@@ -212,7 +212,7 @@ def test_the_base_install_alone_runs_the_command_line(wheel: Path, tmp_path: Pat
         f"assert penstock.__file__.startswith({str(tmp_path)!r}), penstock.__file__\n"
         "from penstock.client import *\n"
         "from penstock.client.blocking import *\n"
-        "from penstock.client.cli import app, run\n"  # the help alone loads no command
+        "from penstock.cli import app, run\n"  # the help alone loads no command
         "sys.exit(run(['--help']))\n"
     )
     done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, check=False, capture_output=True, timeout=280)

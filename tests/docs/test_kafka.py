@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.kafka.server.versions import APIS
 from tests.node.listeners.kafka.generated import SCHEMAS
 
 pytestmark = pytest.mark.long

@@ -5,11 +5,11 @@ import re
 import pytest
 import typer
 
-from penstock.client.cli import app
+from penstock.cli import app
 from penstock.node.cluster.vitals.conditions import of_groups, of_metadata
+from penstock.node.console import listener as console
+from penstock.node.console.sessions import MAX_SESSIONS
 from penstock.node.coordinators.group.offsets.table import GENERATIONS_KEPT
-from penstock.node.listeners.console import listener as console
-from penstock.node.listeners.console.sessions import MAX_SESSIONS
 from penstock.node.partitions.participant import OPEN_TRANSACTIONS
 from penstock.node.parts import health_port
 from penstock.node.schemas.rest import listener as registry

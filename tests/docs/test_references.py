@@ -12,9 +12,9 @@ from docs.site import reference
 from penstock import client
 from penstock.chaos.cli import app as chaos
 from penstock.chaos.faults.registry import FAULTS
-from penstock.client.cli import app
-from penstock.client.cli.records.formatters import DEFAULTS as CONSUMER_PROPERTIES
-from penstock.client.cli.records.lines import DEFAULTS as PRODUCER_PROPERTIES
+from penstock.cli import app
+from penstock.client.text.formatters import DEFAULTS as CONSUMER_PROPERTIES
+from penstock.client.text.lines import DEFAULTS as PRODUCER_PROPERTIES
 from penstock.node.settings.config import NodeLimits, load
 from penstock.protocol.health_advice import ADVICE
 from tests.docs.repository import ROOT, texts

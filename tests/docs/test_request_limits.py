@@ -2,14 +2,14 @@
 
 import pytest
 
-from penstock.client.mirror.schemas.contents import MAX_SOURCE_SCHEMA_BYTES
-from penstock.client.mirror.schemas.registry_http import MAX_ANSWER_BYTES
 from penstock.client.schemas.avro_limits import MAX_EMPTY_ITEMS
+from penstock.mirror.schemas.contents import MAX_SOURCE_SCHEMA_BYTES
+from penstock.mirror.schemas.registry_http import MAX_ANSWER_BYTES
 from penstock.node.cluster.peers import MAX_STREAMS_BETWEEN_NODES
-from penstock.node.listeners.console import listener as console
-from penstock.node.listeners.kafka import shared_limits as shared
-from penstock.node.listeners.kafka.server import frames, listener_state
-from penstock.node.listeners.kafka.shares import membership, session
+from penstock.node.console import listener as console
+from penstock.node.kafka import shared_limits as shared
+from penstock.node.kafka.server import frames, listener_state
+from penstock.node.kafka.shares import membership, session
 from penstock.node.network import http_server as http
 from penstock.node.requests.validation import HEADERS_IN_LOOP, RECORDS_IN_LOOP
 from penstock.node.schemas.json.parsing import MAX_NODES

@@ -12,8 +12,8 @@ import pytest
 import uvloop
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from penstock.node.listeners.kafka.server.versions import APIS
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka.server.versions import APIS
+from penstock.node.kafka.wire import WriteBuffer
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.kafka_batch import kafka_prefix

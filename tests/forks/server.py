@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 PRELOADED = (
-    *("penstock.client.cli", "penstock.node.broker", "penstock.node.parts.store_compaction", "uvloop"),
+    *("penstock.cli", "penstock.node.broker", "penstock.node.parts.store_compaction", "uvloop"),
     "penstock.chaos.cli",
     *("pydantic", "pydantic.type_adapter", "pydantic.types", "typer._adapters"),
 )

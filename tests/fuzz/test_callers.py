@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.identity import ANONYMOUS_USER, hash_of, token_text
 from penstock.node.guard.access.scram_exchange import LoginError, ScramExchange
-from penstock.node.listeners.kafka.server.authentication import _bearer, _plain
+from penstock.node.kafka.server.authentication import _bearer, _plain
 from penstock.node.settings.access import PrincipalMappingError, default_name, names_by
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

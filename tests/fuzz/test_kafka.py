@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.node.listeners.kafka.server.frames import (
+from penstock.node.kafka.server.frames import (
     ROOM_BYTES,
     FrameReader,
     GrpcPrefaceError,
     client_id_of,
     header_of,
 )
-from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from penstock.node.kafka.wire import KafkaDecodeError
 from tests.fuzz.damage import damaged, few
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 from tests.node.listeners.kafka.test_messages import values, written

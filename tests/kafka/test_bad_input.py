@@ -13,10 +13,10 @@ import pytest
 
 from penstock.client import Consumer, PenstockError, Producer
 from penstock.client.local.cluster import DevCluster
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.server.frames import MAX_FRAME_BYTES
-from penstock.node.listeners.kafka.server.versions import APIS
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.server.frames import MAX_FRAME_BYTES
+from penstock.node.kafka.server.versions import APIS
+from penstock.node.kafka.wire import WriteBuffer
 from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2, schema_service_pb2_grpc
 from tests.kafka.access.raw_client import RawClient, part

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.records.fetch_session import MAX_PARTITIONS
-from penstock.node.listeners.kafka.shared_limits import MAX_SESSION_PARTITIONS
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.records.fetch_session import MAX_PARTITIONS
+from penstock.node.kafka.shared_limits import MAX_SESSION_PARTITIONS
 from penstock.node.network.heavy_work import SLICE_ITEMS
 from penstock.node.requests.validation import UNPACKED_IN_LOOP_BYTES
 from tests.floods.test_kafka import packed

@@ -6,8 +6,8 @@ import struct
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from penstock.node.listeners.kafka.records.fetch import MAX_WAIT_MS
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka.records.fetch import MAX_WAIT_MS
+from penstock.node.kafka.wire import WriteBuffer
 from tests.kafka.clients.python_clients import TIMEOUT_S, Sent, confluent_writes, create
 from tests.node.listeners.kafka.generated import both_ways
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 import pytest
 import typer
 
+from penstock.cli.access.prefix_quota import limit_of, with_usages
+from penstock.cli.common.output import OutputTable
+from penstock.cli.settings import Format, Settings
 from penstock.client import QuotaUsage
 from penstock.client.blocking import Admin
-from penstock.client.cli.access.prefix_quota import limit_of, with_usages
-from penstock.client.cli.common.output import OutputTable
-from penstock.client.cli.settings import Format, Settings
 from penstock.client.local.cluster import DevCluster
 from tests.commands import Result, run_command
 

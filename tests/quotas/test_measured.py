@@ -12,7 +12,7 @@ import pytest
 from penstock.client import Admin, InvalidRequestError, PenstockError, Producer, TransactionAbortedError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.calls import answer_of
 from penstock.protocol.kafka_batch import kafka_prefix

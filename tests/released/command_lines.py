@@ -11,7 +11,7 @@ Commands: TypeAlias = dict[str, dict[str, str]]
 """Command, then option or argument (by its place), then what it takes."""
 
 PROGRAMS = {
-    "penstock": "penstock.client.cli",
+    "penstock": "penstock.cli",
     "penstockd": "penstock.node.main",
     "penstock-chaos": "penstock.chaos.cli",
 }

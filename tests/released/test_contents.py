@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import time_machine
 
+from penstock.cli import run
 from penstock.client import blocking
-from penstock.client.cli import run
 from penstock.client.consumer import seen_notes
 from penstock.storage import Store
 from tests.nodes import fresh_cluster, running

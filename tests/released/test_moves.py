@@ -56,7 +56,7 @@ def test_partitions_move_whichever_side_is_old(tmp_path: Path, old: str, release
     cluster = DevCluster.create(tmp_path / "cluster", plan, (*released * (old == "nodes"), *PENSTOCKD))
 
     def penstock(*words: str) -> Any:
-        program = (*released * (old == "commands"), sys.executable, "-P", "-m", "penstock.client.cli")
+        program = (*released * (old == "commands"), sys.executable, "-P", "-m", "penstock")
         environment = os.environ | {"PENSTOCK_BOOTSTRAP": cluster.bootstrap}
         command = [*program, *words, "--wait", "--format", "json"]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=180, check=False)

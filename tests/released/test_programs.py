@@ -35,7 +35,7 @@ pytestmark = pytest.mark.long
 
 FOLDER = Path(__file__).with_name("programs")
 SHARED = ("cases.py", "cases.sh", "jobs.py")
-COMMANDS = {"penstock": "penstock.client.cli", "penstockd": "penstock.node.main"}
+COMMANDS = {"penstock": "penstock.__main__", "penstockd": "penstock.node.main"}
 TIMEOUT_S = 300
 AT_ONCE = 4
 """More programs overload the nodes of a busy machine, so that their calls time out."""

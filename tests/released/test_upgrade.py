@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from penstock.cli import run
 from penstock.client import Admin, Producer, TopicPartition
-from penstock.client.cli import run
 from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

@@ -7,7 +7,7 @@ nothing. A mutant has the name of its world, and counts only with the kind of vi
 from penstock.node.cluster import flapping_log, peers
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.coordinators.queue.queue import Queue
-from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
+from penstock.node.kafka.groups.members import KafkaGroupMembers
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.requests.queues import leader_reads

@@ -11,19 +11,19 @@ from unittest import mock
 
 import pytest
 
+from penstock.backup.calls import cluster
+from penstock.backup.create.backup_job import RESTORE_POINTS, BackupJob
+from penstock.backup.create.log_saver import LogSaver
+from penstock.backup.create.progress import PacedLogReader
+from penstock.backup.create.restore_point import RestorePointFinder
+from penstock.backup.create.topic_saver import TopicSaver
+from penstock.backup.errors import DamagedObjectError
+from penstock.backup.formats.backup_format import batches_in
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.backup_plan import StoredObjectInfo
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.cli.records import consume
 from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition
-from penstock.client.backup.calls import cluster
-from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
-from penstock.client.backup.create.log_saver import LogSaver
-from penstock.client.backup.create.progress import PacedLogReader
-from penstock.client.backup.create.restore_point import RestorePointFinder
-from penstock.client.backup.create.topic_saver import TopicSaver
-from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.formats.backup_format import batches_in
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
 from penstock.client.consumer.compaction_progress import CompactionProgress
 from penstock.node.partitions import compaction_bounds

@@ -9,12 +9,12 @@ from unittest import mock
 
 import pytest
 
+from penstock.cli.common import move_goals
+from penstock.cli.nodes import broker, cluster
+from penstock.cli.settings import Format, Settings
+from penstock.cli.topics import reassign, topic
 from penstock.client import Admin, InvalidRequestError, PenstockError, Producer, TopicPartition, UnknownTopicError
 from penstock.client.admin import reassignments
-from penstock.client.cli.common import move_goals
-from penstock.client.cli.nodes import broker, cluster
-from penstock.client.cli.settings import Format, Settings
-from penstock.client.cli.topics import reassign, topic
 from penstock.node.cluster import partition_admin
 from penstock.protocol.reasons import Reason
 from tests.mutation import SourceMutant

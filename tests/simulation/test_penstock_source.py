@@ -5,12 +5,12 @@ from collections import Counter
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.mirror.errors import SourceUnavailableError
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.source import SourceFaultKind, SourcePosition
 from penstock.client.tasks import end_tasks
+from penstock.mirror.errors import SourceUnavailableError
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.source import SourceFaultKind, SourcePosition
 from tests.simulation.cluster.administering import AdminClient
 from tests.simulation.cluster.world import World
 

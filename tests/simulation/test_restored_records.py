@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.copies import replicas, retention
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import restore_plan
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import NewRecord, Producer
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import restore_plan
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
-from penstock.client.copying import replicas, retention
 from penstock.node.partitions.cleanup import policy
 from penstock.protocol.retention_pause import RetentionPause
 from tests.mutation import SourceMutant

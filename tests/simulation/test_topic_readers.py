@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from penstock.cli.settings import Settings
+from penstock.cli.topics.readers import RecordDeletion, affected_by
 from penstock.client import Admin, TopicPartition
-from penstock.client.cli.settings import Settings
-from penstock.client.cli.topics.readers import RecordDeletion, affected_by
 from tests.simulation.finishing import TOPIC
 from tests.simulation.test_followers import RackedWorld, opened
 

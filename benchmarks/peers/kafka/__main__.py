@@ -20,7 +20,7 @@ from benchmarks.registry import prepare_client
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload, workloads
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 TIMEOUT_S = 300.0
 

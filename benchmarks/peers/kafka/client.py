@@ -24,7 +24,7 @@ from benchmarks.peers.kafka.settings import consumer_settings, producer_settings
 from benchmarks.registry import is_by_franz_go
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 STALL_TIMEOUT_S = 60.0
 """The run fails if no record is delivered or read for this long."""

@@ -14,7 +14,7 @@ from benchmarks import warmth
 from benchmarks.peers.kafka.client import KafkaDriver
 from benchmarks.warmth import WarmUp
 from benchmarks.workloads import ACKS_ALL, Workload
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 _SEND = Workload("warm-up", "throughput", 6, 3, ACKS_ALL, 100, records=100_000)
 _READ = replace(_SEND, kind="consume", cold=True)

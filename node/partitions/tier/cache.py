@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.locations.object_store import ObjectStore
+from penstock.backup.errors import BackupError, DamagedObjectError
+from penstock.backup.locations.object_store import ObjectStore
 from penstock.node.process.clock import loop_s
 
 WINDOW = 8

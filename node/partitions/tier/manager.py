@@ -15,8 +15,8 @@ from copy import copy
 from dataclasses import dataclass
 from itertools import islice, takewhile
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.tier_format import (
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.tier_format import (
     MAX_INDEX_BYTES,
     SEGMENT_MS,
     IndexEntry,

@@ -17,11 +17,11 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import NamedTuple, TypeVar
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats import tier_format
-from penstock.client.backup.formats.log_end import LogId
-from penstock.client.backup.formats.tier_catalog import StoredIndexes
-from penstock.client.backup.formats.tier_format import (
+from penstock.backup.errors import BackupError
+from penstock.backup.formats import tier_format
+from penstock.backup.formats.log_end import LogId
+from penstock.backup.formats.tier_catalog import StoredIndexes
+from penstock.backup.formats.tier_format import (
     Block,
     IndexEntry,
     TierIndex,

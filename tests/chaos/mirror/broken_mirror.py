@@ -3,9 +3,9 @@
 import itertools
 import sys
 
-from penstock.client import cli
+from penstock import cli
 from penstock.client.consumer import stored_stream
-from penstock.client.mirror import groups, partition
+from penstock.mirror import groups, partition
 from penstock.v1 import common_pb2
 
 

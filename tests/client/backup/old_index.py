@@ -2,8 +2,8 @@
 
 import struct
 
-from penstock.client.backup.formats.backup_format import name_of
-from penstock.client.backup.formats.tier_format import NO_NONCE
+from penstock.backup.formats.backup_format import name_of
+from penstock.backup.formats.tier_format import NO_NONCE
 
 
 def index_object(name, entries, nonce=NO_NONCE):

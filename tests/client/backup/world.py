@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from itertools import chain
 
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.formats.backup_format import (
     METADATA,
     SEGMENTS,
     BackupManifest,
@@ -16,8 +16,8 @@ from penstock.client.backup.formats.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo, former_partitions, takeover
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.backup_plan import StoredObjectInfo, former_partitions, takeover
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import NewRecord, build
 

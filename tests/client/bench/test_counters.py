@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from penstock.client.bench.histogram import LatencyHistogram
-from penstock.client.bench.report import BenchmarkCounters
+from penstock.cli.bench.histogram import LatencyHistogram
+from penstock.cli.bench.report import BenchmarkCounters
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.bench.histogram import LatencyHistogram
+from penstock.cli.bench.histogram import LatencyHistogram
 
 pytestmark = pytest.mark.long
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.bench.workload import (
+from penstock.cli.bench.workload import (
     MIN_STAMPED_BYTES,
     NS,
     STAMP_BYTES,

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.bench.producers import SubprocessProducerPool
+from penstock.cli.bench.report import BenchmarkCounters
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.client import PenstockError
-from penstock.client.bench.producers import SubprocessProducerPool
-from penstock.client.bench.report import BenchmarkCounters
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2 as topic_pb
 from tests.client.reference_server import Cluster

@@ -8,9 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client import BrokerUsage
-from penstock.client.bench.machine import ClientResourceUsage, interpreter
-from penstock.client.bench.report import (
+from penstock.cli.bench.machine import ClientResourceUsage, interpreter
+from penstock.cli.bench.report import (
     BenchmarkCounters,
     BenchmarkReport,
     LatencyMeasurement,
@@ -18,10 +17,11 @@ from penstock.client.bench.report import (
     document,
     node_uses,
 )
-from penstock.client.bench.runner import BenchmarkProgress
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
-from penstock.client.cli.common.output import OutputTable
-from penstock.client.cli.tools.bench import BenchmarkProgressPrinter, parts, write_histogram
+from penstock.cli.bench.runner import BenchmarkProgress
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan
+from penstock.cli.common.output import OutputTable
+from penstock.cli.tools.bench import BenchmarkProgressPrinter, parts, write_histogram
+from penstock.client import BrokerUsage
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 

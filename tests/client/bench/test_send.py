@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.bench import producers
+from penstock.cli.bench.workload import BenchmarkPhase, BenchmarkPlan, due_ns_of
 from penstock.client import BatchDelivery, BufferFullError, PenstockError
-from penstock.client.bench import producers
-from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan, due_ns_of
 from penstock.client.errors import make_error
 from penstock.protocol.reasons import Reason
 from tests.refusing import REFUSING

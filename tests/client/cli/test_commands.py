@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from penstock.client.cli.records.lines import decode_json_line
+from penstock.client.text.lines import decode_json_line
 from penstock.protocol.batch import NewRecord, build
 from tests.client.reference_server import Cluster, reference_cluster
 from tests.commands import Result, command_line, run_process_async

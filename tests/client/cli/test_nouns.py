@@ -6,8 +6,8 @@ import sys
 import pytest
 import typer
 
-from penstock.client import cli
-from penstock.client.cli.nouns import NOUNS, SUMMARIES
+from penstock import cli
+from penstock.cli.nouns import NOUNS, SUMMARIES
 
 pytestmark = pytest.mark.long
 
@@ -35,7 +35,7 @@ def test_the_help_lists_all_nouns() -> None:
 def test_the_help_loads_no_client_and_a_command_loads_only_its_own() -> None:
     code = """
 import sys
-from penstock.client.cli import run
+from penstock.cli import run
 
 def loaded(line, *prefixes):
     run(line.split())

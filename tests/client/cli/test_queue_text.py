@@ -4,8 +4,8 @@ from dataclasses import fields
 
 import pytest
 
+from penstock.cli.queues.queue_text import problem_lines
 from penstock.client import PenstockError, QueueCounts, QueueSettings, QueueSummary
-from penstock.client.cli.queues.queue_text import problem_lines
 from penstock.protocol.prefix_quotas import QuotaUsage
 from penstock.protocol.reasons import Reason
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli import run
-from penstock.client.cli.settings import Settings
+from penstock.cli import run
+from penstock.cli.settings import Settings
 from tests.refusing import REFUSING
 
 pytestmark = pytest.mark.long
@@ -41,7 +41,7 @@ def test_a_refused_port(
 def test_a_dev_cluster_whose_processes_run_is_starting(monkeypatch: pytest.MonkeyPatch) -> None:
     settings = Settings()
     assert not settings.admin().waits_for_start
-    monkeypatch.setattr("penstock.client.cli.settings._running_dev_cluster", lambda: ("dev.test:1", {}))
+    monkeypatch.setattr("penstock.cli.settings._running_dev_cluster", lambda: ("dev.test:1", {}))
     assert settings.admin().waits_for_start
     assert Settings(timeout=5).admin().waits_for_start
     assert not Settings(bootstrap=REFUSING).admin().waits_for_start

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli import run
-from penstock.client.cli.mirror.source_options import source_of
-from penstock.client.cli.security import combined
+from penstock.cli import run
+from penstock.cli.mirror.source_options import source_of
+from penstock.cli.security import combined
 from penstock.client.security.settings import VARIABLES
 from tests.client.certificates.made import certificates, server_credentials
 from tests.client.conftest import ServedCluster
@@ -160,7 +160,7 @@ def test_certificates_are_shown(folder: Path, capsys: Output) -> None:
 
 
 def test_the_library_is_needed_only_to_make_certificates(tmp_path: Path) -> None:
-    code = "import sys; sys.modules['cryptography'] = None; from penstock.client.cli import main; main()"
+    code = "import sys; sys.modules['cryptography'] = None; from penstock.cli import main; main()"
 
     def penstock(*arguments: str) -> "subprocess.CompletedProcess[str]":
         return subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True, check=False)

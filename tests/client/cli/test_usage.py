@@ -12,7 +12,7 @@ import pytest
 
 from penstock import __version__
 from penstock._build import with_commit
-from penstock.client.cli import main, run
+from penstock.cli import main, run
 
 pytestmark = pytest.mark.long
 

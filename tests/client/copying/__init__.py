@@ -1,1 +1,1 @@
-"""Tests of client/copying."""
+"""Tests of cli/copying."""

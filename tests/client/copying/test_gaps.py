@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.copying.gaps import CopyGaps, lost_in
+from penstock.cli.copying.gaps import CopyGaps, lost_in
 
 
 def test_a_gap_counts_when_a_commit_passes_it():

@@ -2,10 +2,10 @@
 
 import pytest
 
+from penstock.backup.copies.denials import lacking_denials
+from penstock.backup.copies.replicas import factor_of_copy, factor_to_name
 from penstock.client import Acl
-from penstock.client.copying.denials import lacking_denials
-from penstock.client.copying.replicas import factor_of_copy, factor_to_name
-from penstock.client.mirror.acls import plan_acls, plan_new_topics
+from penstock.mirror.acls import plan_acls, plan_new_topics
 from penstock.protocol.retention_pause import NO_PAUSE, RetentionPause
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from penstock.client.keys.distribution import (
+from penstock.cli.keys.distribution import (
     KeyDistribution,
     KeySkewFinding,
     LogSize,
@@ -13,7 +13,7 @@ from penstock.client.keys.distribution import (
     percent,
     spread_of,
 )
-from penstock.client.keys.sketches import KeyCounter
+from penstock.cli.keys.sketches import KeyCounter
 from penstock.protocol.keys import partition_of
 from tests.client.keys.test_counting import record
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.keys.sketches import LONGEST_KEY, SEVERAL, DistinctKeyEstimator, HeavyKeySketch, KeyCounter
+from penstock.cli.keys.sketches import LONGEST_KEY, SEVERAL, DistinctKeyEstimator, HeavyKeySketch, KeyCounter
 from penstock.client.records import Record
 from penstock.protocol.keys import partition_of
 

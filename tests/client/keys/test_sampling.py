@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.keys.sampling import LEAST_RECORDS, PartitionBounds, select
+from penstock.cli.keys.sampling import LEAST_RECORDS, PartitionBounds, select
 
 EXTENTS = st.lists(st.tuples(st.integers(0, 10**9), st.integers(0, 10**7), st.floats(0, 1)), min_size=1, max_size=30)
 

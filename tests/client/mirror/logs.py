@@ -1,7 +1,8 @@
 """A log in memory as a MirrorSource, which is compacted and trimmed while it is read."""
 
-from penstock.client.mirror.check.records import ComparedRecord
-from penstock.client.mirror.source import (
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.mirror.check.records import ComparedRecord
+from penstock.mirror.source import (
     SourceBounds,
     SourceCluster,
     SourceFault,
@@ -9,7 +10,6 @@ from penstock.client.mirror.source import (
     SourceRead,
     SourceTopic,
 )
-from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import header_of, seal
 from penstock.protocol.empty_batch import EMPTY_HEADER, EMPTY_PAYLOAD
 from penstock.protocol.payload import to_kafka

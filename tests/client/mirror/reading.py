@@ -3,10 +3,10 @@
 import asyncio
 from contextlib import asynccontextmanager
 
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.source import SourceFaultKind, SourcePosition
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.source import SourceFaultKind, SourcePosition
 from penstock.protocol.batch import read
 from penstock.protocol.payload import record_batch_of
 

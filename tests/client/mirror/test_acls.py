@@ -9,8 +9,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl, acl_message
-from penstock.client.mirror.acls import closed_to_anonymous, plan_acls, unread_notes
-from penstock.client.mirror.kafka import inventory
+from penstock.mirror.acls import closed_to_anonymous, plan_acls, unread_notes
+from penstock.mirror.kafka import inventory
 from penstock.node.guard.access.acl_filters import acl_of_message
 from penstock.node.guard.access.decisions import RequiredPermission, acls_for, allows
 

@@ -7,9 +7,9 @@ import pytest
 
 from penstock.client import TopicPartition
 from penstock.client.consumer.compaction_progress import CompactionProgress
-from penstock.client.mirror.check import CheckVerdict, PartitionPair, check_partitions, cursor
-from penstock.client.mirror.check.last_values import COPY, SOURCE, LastValueTable
-from penstock.client.mirror.source import CompactedSourceBounds, SourceFault, SourceFaultKind
+from penstock.mirror.check import CheckVerdict, PartitionPair, check_partitions, cursor
+from penstock.mirror.check.last_values import COPY, SOURCE, LastValueTable
+from penstock.mirror.source import CompactedSourceBounds, SourceFault, SourceFaultKind
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 from tests.client.mirror.logs import MemoryLog, record
 

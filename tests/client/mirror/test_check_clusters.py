@@ -6,15 +6,15 @@ import random
 import pytest
 
 from penstock.client import Producer
-from penstock.client.mirror.check import CheckVerdict, check_partitions, pairs_of
-from penstock.client.mirror.copier import CopyOptions
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
 from penstock.client.tasks import end_tasks
+from penstock.mirror.check import CheckVerdict, check_partitions, pairs_of
+from penstock.mirror.copier import CopyOptions
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
 from penstock.node.partitions.cleanup.policy import SMALL_BYTES
 from tests.client.mirror.reading import MIB, PATIENCE_S, at, opened, read_to, restart, values_of, write
 from tests.cluster.conftest import CALM

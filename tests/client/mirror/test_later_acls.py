@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client.admin.access import Acl, Identity
-from penstock.client.mirror.acls import (
+from penstock.mirror.acls import (
     AclPlan,
     LaterTopics,
     closed_to_anonymous,
@@ -17,9 +17,9 @@ from penstock.client.mirror.acls import (
     plan_new_topics,
     without_closed,
 )
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.topics import TargetTopic, TopicSelection, promoted_from
-from penstock.client.mirror.users import MirrorScope, is_promoted, plan_followed_acls, without_stops
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.topics import TargetTopic, TopicSelection, promoted_from
+from penstock.mirror.users import MirrorScope, is_promoted, plan_followed_acls, without_stops
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from tests.client.mirror.test_acls import ACLS, MIRRORED, TOPICS, may
 

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from penstock.client import TopicPartition
-from penstock.client.mirror.letters import position_note, shared_positions
-from penstock.client.mirror.queues import add_positions, copy_pages, first_jobs, first_page, held_back
+from penstock.mirror.letters import position_note, shared_positions
+from penstock.mirror.queues import add_positions, copy_pages, first_jobs, first_page, held_back
 from penstock.v1.queue_service_pb2 import QueuePartitionState, RetiredLetters
 
 AT, JOBS = TopicPartition("mails", 0), 8

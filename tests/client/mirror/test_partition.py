@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client import TopicPartition
-from penstock.client.mirror.batches import RUN_BATCHES, runs_of, without_records_below
-from penstock.client.mirror.lag import SAMPLES, MirrorLagTracker
-from penstock.client.mirror.partition import AppendBatches, MirrorCoverage, PartitionMirrorCore, SaveState, stop_of
-from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourceRead
 from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.mirror.batches import RUN_BATCHES, runs_of, without_records_below
+from penstock.mirror.lag import SAMPLES, MirrorLagTracker
+from penstock.mirror.partition import AppendBatches, MirrorCoverage, PartitionMirrorCore, SaveState, stop_of
+from penstock.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourceRead
 from penstock.protocol.batch import NewRecord, build, read
 from penstock.protocol.payload import check_payload, record_batch_of, to_kafka
 from penstock.v1 import mirror_service_pb2 as pb

@@ -4,8 +4,8 @@ import pytest
 
 from penstock.client import TopicPartition
 from penstock.client.consumer.stored_stream import StoredCursor
-from penstock.client.mirror.penstock_source import reader
-from penstock.client.mirror.source import SourcePosition
+from penstock.mirror.penstock_source import reader
+from penstock.mirror.source import SourcePosition
 from penstock.protocol.batch import NewRecord, build
 from tests.client import reference_server
 from tests.client.mirror.reading import MIB, after, answer, at, opened, values_of

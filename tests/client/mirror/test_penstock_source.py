@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from penstock.client import Consumer, Producer, TopicPartition
-from penstock.client.mirror.source import SourceBounds, SourceFaultKind, SourceGroup, SourceOffset
+from penstock.mirror.source import SourceBounds, SourceFaultKind, SourceGroup, SourceOffset
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.protocol.payload import check_payload
 from tests.client.mirror.reading import (
@@ -174,7 +174,7 @@ async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(cl
 
 
 async def test_a_source_that_is_slower_than_the_first_deadline_shows_no_transaction(world, monkeypatch):
-    monkeypatch.setattr("penstock.client.mirror.penstock_source.groups.SETTLE_MS", 1)
+    monkeypatch.setattr("penstock.mirror.penstock_source.groups.SETTLE_MS", 1)
     admin, source = world
     await admin.create_topic("slow")
     await admin.alter_offsets("slow", {TopicPartition("slow", 0): 0})

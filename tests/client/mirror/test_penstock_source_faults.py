@@ -6,14 +6,14 @@ import signal
 import grpc
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Acl, Admin, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.source import SourceFaultKind
 from penstock.client.network import addressee
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.source import SourceFaultKind
 from penstock.node.guard.access.first_administrator import name_administrator
 from penstock.node.process.clock import wall_ms
 from tests.access.callers import Caller

@@ -6,10 +6,11 @@ from unittest import mock
 
 import pytest
 
-from penstock.client.mirror import promotion
-from penstock.client.mirror.errors import PromotionRefusedError
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.source import (
+from penstock.client.records import TopicPartition
+from penstock.mirror import promotion
+from penstock.mirror.errors import PromotionRefusedError
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.source import (
     SourceBounds,
     SourceCluster,
     SourceFault,
@@ -17,8 +18,7 @@ from penstock.client.mirror.source import (
     SourceRead,
     SourceTopic,
 )
-from penstock.client.mirror.topics import TargetTopic
-from penstock.client.records import TopicPartition
+from penstock.mirror.topics import TargetTopic
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.v1.mirror_service_pb2 import MirroredTopic
 from penstock.v1.topic_service_pb2 import TopicConfig

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.client.mirror.quotas import MirroredTopics, QuotaPlan, plan_quotas
-from penstock.client.mirror.topics import TargetTopic, TopicSelection
+from penstock.mirror.quotas import MirroredTopics, QuotaPlan, plan_quotas
+from penstock.mirror.topics import TargetTopic, TopicSelection
 from penstock.protocol.mirror_setting import PROMOTED_FROM
 from penstock.v1.quota_service_pb2 import ListPrefixQuotasResponse, PrefixQuota
 

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from penstock.cli.mirror.access_status import summed_up
 from penstock.client import TopicPartition
 from penstock.client.admin.access import (
     CLUSTER_NAME,
@@ -16,12 +17,11 @@ from penstock.client.admin.access import (
     TokenDescription,
     UserDescription,
 )
-from penstock.client.cli.mirror.access_status import summed_up
-from penstock.client.mirror import rights
-from penstock.client.mirror.partition import ComparedAccess, MirrorCoverage, PartitionMirrorCore
-from penstock.client.mirror.rights import MirrorScope, RightsComparison, SiteAccess
-from penstock.client.mirror.switch_verdict import NAMED, SwitchJudge
-from penstock.client.mirror.topics import GroupSelection, TopicSelection
+from penstock.mirror import rights
+from penstock.mirror.partition import ComparedAccess, MirrorCoverage, PartitionMirrorCore
+from penstock.mirror.rights import MirrorScope, RightsComparison, SiteAccess
+from penstock.mirror.switch_verdict import NAMED, SwitchJudge
+from penstock.mirror.topics import GroupSelection, TopicSelection
 from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.coordinators.group.offsets.mirror_state import (
     MirrorStateRecord,

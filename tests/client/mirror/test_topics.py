@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.backup.formats.backup_format import TopicBackup
+from penstock.backup.plans import restore_plan
 from penstock.client import InvalidRequestError
 from penstock.client.admin.topic_config import config_message
-from penstock.client.backup.formats.backup_format import TopicBackup
-from penstock.client.backup.plans import restore_plan
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.source import SourceCluster, SourceTopic
-from penstock.client.mirror.topics import (
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.source import SourceCluster, SourceTopic
+from penstock.mirror.topics import (
     TargetTopic,
     TopicSelection,
     check_names,

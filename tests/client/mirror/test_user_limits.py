@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from penstock.client.admin.access import Acl, Identity, UserDescription
-from penstock.client.mirror.topics import TopicAction, TopicPlan, TopicSelection
-from penstock.client.mirror.users import (
+from penstock.mirror.topics import TopicAction, TopicPlan, TopicSelection
+from penstock.mirror.users import (
     MirrorScope,
     holding_topics,
     plan_followed_acls,

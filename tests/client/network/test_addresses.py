@@ -2,8 +2,8 @@
 
 import pytest
 
+from penstock.cli.options import address_mapping
 from penstock.client import Consumer, InvalidRequestError, Producer, blocking
-from penstock.client.cli.options import address_mapping
 from penstock.client.network.channels import ClientChannel, dial
 from penstock.client.network.connection import parse_bootstrap
 from penstock.protocol.address import agreed_addresses, grpc_target

@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 import pytest
 
+from penstock.cli import run
 from penstock.client import Consumer, Producer, RequestTimeoutError
-from penstock.client.cli import run
 from penstock.client.errors import UnavailableError
 from penstock.client.network.advertised import unreachable
 from penstock.client.network.dependencies import ClientDependencies

@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client import Schema
-from penstock.client.cli.records.input.encoding import InputEncoder, encoded
-from penstock.client.cli.records.input.entries import InputError, InputProgress, InputRecord
 from penstock.client.date_formats import parse_zone
 from penstock.client.schemas.field_values import EpochUnit, Notation, Point
 from penstock.client.schemas.json_values import avro_decoder, plain
+from penstock.client.text.encoding import InputEncoder, encoded
+from penstock.client.text.entries import InputError, InputProgress, InputRecord
 from tests.client.schemas.test_cells import DATE, LOCAL, MILLIS, PRICE, TIME, UUID, logical
 from tests.client.tables.samples import proto_of, record_of, text_of
 

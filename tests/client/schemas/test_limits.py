@@ -8,11 +8,11 @@ import fastavro
 import pytest
 
 from penstock.client import Record, Schema
-from penstock.client.cli.records.formatters import in_json, in_text, plain
-from penstock.client.cli.records.lines import encode_json_line
 from penstock.client.schemas.avro import AvroCodec
 from penstock.client.schemas.avro_limits import MAX_EMPTY_ITEMS
 from penstock.client.schemas.codec import MAX_VALUE_DEPTH, EncodingError, SchemaText, head_of
+from penstock.client.text.formatters import in_json, in_text, plain
+from penstock.client.text.lines import encode_json_line
 
 pytestmark = pytest.mark.long
 

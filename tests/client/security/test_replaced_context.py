@@ -6,7 +6,7 @@ import pytest
 import truststore
 
 from penstock.client import tls
-from penstock.client.mirror.kafka.tls import broker_context
+from penstock.mirror.kafka.tls import broker_context
 from penstock.node.network.tls import credentials as of_nodes
 from penstock.node.network.tls.checks import shake_hands
 from tests.certificates import Authority

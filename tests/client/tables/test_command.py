@@ -9,8 +9,8 @@ import sys
 import pyarrow.parquet as pq
 import pytest
 
-from penstock.client.cli import run
-from penstock.client.cli.records import consume_parquet
+from penstock.cli import run
+from penstock.cli.records import consume_parquet
 from tests.client.tables.samples import send
 
 pytestmark = pytest.mark.long
@@ -104,8 +104,8 @@ def test_options_that_do_not_apply_are_refused(consume, capsys, line, text):
 WITHOUT_THE_EXTRA = """
 import sys
 sys.modules["pyarrow"] = None
-from penstock.client.cli import run
-import penstock.client.cli.records.consume
+from penstock.cli import run
+import penstock.cli.records.consume
 assert not [name for name in sys.modules if "tables" in name and name.startswith("penstock")]
 from penstock.client import *
 try:

@@ -8,19 +8,19 @@ from itertools import count
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.backup_run import back_up
+from penstock.backup.create.prune_job import KeptBackups
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.backup_format import time_of
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.expiry import HOUR_MS
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
+from penstock.backup.restore.verify_job import VerifyJob
+from penstock.backup.tiers.catalog_writer import CatalogWriter
 from penstock.client import Admin, Producer, TopicPartition, blocking
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.backup_run import back_up
-from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.backup_format import time_of
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.expiry import HOUR_MS
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
-from penstock.client.backup.restore.verify_job import VerifyJob
-from penstock.client.backup.tiers.catalog_writer import CatalogWriter
 from tests.cluster.backups.test_backup import everything
 from tests.cluster.backups.test_tier_service import service
 from tests.cluster.backups.test_tiered_topics import TIERED, local_start_reaches, read, send, tiered_cluster

@@ -7,13 +7,13 @@ from contextlib import suppress
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import pack_plan
+from penstock.backup.plans.restore_plan import logs_of, targets
+from penstock.backup.restore.backup_reader import BackupReader
+from penstock.backup.restore.verify_job import VerifyJob
 from penstock.client import Admin, Consumer, Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import pack_plan
-from penstock.client.backup.plans.restore_plan import logs_of, targets
-from penstock.client.backup.restore.backup_reader import BackupReader
-from penstock.client.backup.restore.verify_job import VerifyJob
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 from tests.cluster.backups.test_tier_service import run
 from tests.cluster.backups.test_tiered_topics import TIERED, backup, tiered_cluster

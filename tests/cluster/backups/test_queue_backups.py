@@ -10,16 +10,16 @@ from dataclasses import replace
 import grpc
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.log_saver import ATTEMPTS, LogSaver
+from penstock.backup.formats.backup_format import encode_manifest, path_of
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.queue_plan import PAGE_JOBS
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore import queue_restore
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import TopicPartition, blocking
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.log_saver import ATTEMPTS, LogSaver
-from penstock.client.backup.formats.backup_format import encode_manifest, path_of
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.queue_plan import PAGE_JOBS
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore import queue_restore
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.internal.v1.metadata_pb2 import MetadataCommand

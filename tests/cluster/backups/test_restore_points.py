@@ -8,17 +8,17 @@ from unittest import mock
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.leaders import BackupLeaders
+from penstock.backup.create import restore_point, topic_saver
+from penstock.backup.create.backup_job import RESTORE_POINTS, BackupJob
+from penstock.backup.create.log_saver import LogSaver
+from penstock.backup.create.restore_point import RestorePointFinder
+from penstock.backup.create.topic_saver import TopicSaver
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import Consumer, Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.calls.leaders import BackupLeaders
-from penstock.client.backup.create import restore_point, topic_saver
-from penstock.client.backup.create.backup_job import RESTORE_POINTS, BackupJob
-from penstock.client.backup.create.log_saver import LogSaver
-from penstock.client.backup.create.restore_point import RestorePointFinder
-from penstock.client.backup.create.topic_saver import TopicSaver
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from tests.cluster.backups.test_tiered_topics import TIERED, read, tiered_cluster
 from tests.commands import exit_code
 from tests.waiting import until

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.backup.formats.backup_format import decode_manifest, encode_manifest, name_at, path_of
 from penstock.client import blocking
-from penstock.client.backup.formats.backup_format import decode_manifest, encode_manifest, name_at, path_of
 from tests.cluster.backups.test_kept_backups import names, penstock, values, write  # noqa: F401  a fixture
 from tests.cluster.backups.test_tiered_topics import tiered_cluster
 from tests.waiting import wait_until

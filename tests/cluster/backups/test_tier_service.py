@@ -8,16 +8,16 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.backup_run import PruneError, back_up
+from penstock.backup.create.destination import BackupDestination
+from penstock.backup.create.prune_job import KeptBackups
+from penstock.backup.create.topic_saver import TopicSaver
+from penstock.backup.errors import BackupError
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.client import Admin, Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.backup_run import PruneError, back_up
-from penstock.client.backup.create.destination import BackupDestination
-from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.create.topic_saver import TopicSaver
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.errors import RequestTimeoutError, UnavailableError
 from penstock.protocol.reasons import Reason
 from tests.cluster.backups.test_tiered_topics import (

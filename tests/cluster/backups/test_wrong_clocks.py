@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.formats.backup_format import path_of
-from penstock.client.backup.plans.expiry import HOUR_MS
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.formats.backup_format import path_of
+from penstock.backup.plans.expiry import HOUR_MS
 from tests.cluster.backups.test_kept_backups import penstock as penstock
 from tests.cluster.backups.test_kept_backups import values, write
 from tests.cluster.backups.test_tiered_topics import tiered_cluster

@@ -163,6 +163,6 @@ def test_seek_moves_nothing_if_the_group_commits_while_it_asks(
     with blocking.Admin(filled.bootstrap) as admin:
         admin.alter_offsets("hesitant", {partition: 5})
         meanwhile = ("group", "seek", "hesitant", "--to", "8", "--yes", "-b", filled.bootstrap)
-        monkeypatch.setattr("penstock.client.cli.groups.group.confirm", lambda *_: run_process(*meanwhile))
+        monkeypatch.setattr("penstock.cli.groups.group.confirm", lambda *_: run_process(*meanwhile))
         assert "STALE_COMMIT" in penstock.run("group", "seek", "hesitant", "--to", "-2", code=1).err
         assert admin.group_offsets("hesitant")[partition].offset == 8

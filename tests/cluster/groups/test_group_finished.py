@@ -5,8 +5,8 @@ from contextlib import nullcontext
 
 import pytest
 
+from penstock.cli import run
 from penstock.client import Admin, CommitPoint, Consumer, HandlerError, Producer, RebalanceListener, TopicPartition
-from penstock.client.cli import run
 from tests.names import new_name
 from tests.waiting import until
 

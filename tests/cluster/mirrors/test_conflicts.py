@@ -9,9 +9,9 @@ from typing import NamedTuple
 import grpc
 import pytest
 
+from penstock.backup.plans import state_kinds
+from penstock.backup.plans.state_kinds import RECORDS, SCHEMAS, STATE_KINDS, TOPICS, CopyTool, StateKind
 from penstock.client import Acl, Consumer, NewRecord, Producer, TopicPartition
-from penstock.client.backup.plans import state_kinds
-from penstock.client.backup.plans.state_kinds import RECORDS, SCHEMAS, STATE_KINDS, TOPICS, CopyTool, StateKind
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.queues.queueing import RawQueue, seconds

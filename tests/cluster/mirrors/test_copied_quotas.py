@@ -6,10 +6,10 @@ import sys
 import grpc
 import pytest
 
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import PenstockError, TopicPartition
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.v1.group_service_pb2 import CommitOffsetsRequest
 from penstock.v1.group_service_pb2_grpc import GroupServiceStub
 from tests.cluster.mirrors import test_mirror_jobs

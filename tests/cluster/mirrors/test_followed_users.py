@@ -8,18 +8,18 @@ from dataclasses import dataclass
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Acl, Admin, PenstockError, Producer
-from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.preview import preview_mirror
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
-from penstock.client.mirror.users import PROMOTED
 from penstock.client.security.credentials import credentials_from
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.preview import preview_mirror
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
+from penstock.mirror.users import PROMOTED
 from penstock.protocol.reasons import Reason
 from tests import nodes
 from tests.cluster.mirrors.test_later_acls import running
@@ -96,7 +96,7 @@ class Sites:
 async def sites(brokers, request, monkeypatch, tmp_path):
     monkeypatch.setenv("PENSTOCK_HOME", str(tmp_path))
     for name in ("runner.TOPICS_MS", "runner.TOPICS_SOON_MS", "runner.WATCH_MS", "users.USERS_MS"):
-        monkeypatch.setattr(f"penstock.client.mirror.{name}", 100)
+        monkeypatch.setattr(f"penstock.mirror.{name}", 100)
     async with contextlib.AsyncExitStack() as stack:
         enter, name = stack.enter_async_context, request.node.name[5:40]
         there, here = [

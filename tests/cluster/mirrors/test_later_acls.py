@@ -6,9 +6,9 @@ import contextlib
 import pytest
 
 from penstock.client import Acl
-from penstock.client.mirror.kafka import open_kafka_source
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.topics import TopicSelection
+from penstock.mirror.kafka import open_kafka_source
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.topics import TopicSelection
 from penstock.testing import LocalBroker
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.waiting import poll_until

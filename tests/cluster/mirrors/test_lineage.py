@@ -7,18 +7,18 @@ from dataclasses import asdict, dataclass
 import grpc
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.leaders import BackupLeaders
+from penstock.backup.create import restore_point
+from penstock.cli import run
 from penstock.client import Deduplicator, OffsetOutOfRangeError, TopicPartition, read_pieces, read_table
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.calls.leaders import BackupLeaders
-from penstock.client.backup.create import restore_point
 from penstock.client.blocking import Admin, Consumer, Producer
-from penstock.client.cli import run
-from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
+from penstock.mirror.failover import ForcedPromotionJob
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from tests.client.tables.samples import send

@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from penstock.cli import run
 from penstock.client import Acl, PenstockError, TopicPartition, blocking
-from penstock.client.cli import run
-from penstock.client.mirror.target import MirrorTarget
+from penstock.mirror.target import MirrorTarget
 from penstock.protocol.reasons import Reason
 from penstock.testing import LocalBroker
 from tests.commands import Result, run_command

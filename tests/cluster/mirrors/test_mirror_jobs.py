@@ -10,30 +10,30 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.cli.mirror.loss_text import loss_statement
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.cli.mirror.loss_text import loss_statement
 from penstock.client.errors import is_retriable
-from penstock.client.mirror import runner as runners
-from penstock.client.mirror.check import check_partitions, pairs_of
-from penstock.client.mirror.copier import CopyOptions, RecordCopier
-from penstock.client.mirror.ends import OutputBarrier
-from penstock.client.mirror.errors import (
+from penstock.mirror import runner as runners
+from penstock.mirror.check import check_partitions, pairs_of
+from penstock.mirror.copier import CopyOptions, RecordCopier
+from penstock.mirror.ends import OutputBarrier
+from penstock.mirror.errors import (
     MirrorError,
     MirrorReplacedError,
     OtherClusterError,
     PromotionRefusedError,
     SchemaConflictError,
 )
-from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.move import move_group
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.preview import preview_mirror
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions, close_topic
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import GroupSelection, TopicSelection
-from penstock.client.mirror.waiting import background_tasks
+from penstock.mirror.failover import ForcedPromotionJob
+from penstock.mirror.move import move_group
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.preview import preview_mirror
+from penstock.mirror.promotion import PromotionJob, PromotionOptions, close_topic
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import GroupSelection, TopicSelection
+from penstock.mirror.waiting import background_tasks
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import TopicConfig
@@ -195,8 +195,8 @@ class Sites:
 async def sites(clusters, request, monkeypatch):
     for name, time_ms in (("TOPICS_MS", 300), ("TOPICS_SOON_MS", 200), ("OFFSETS_MS", 100), ("WATCH_MS", 50)):
         monkeypatch.setattr(runners, name, time_ms)
-    monkeypatch.setattr("penstock.client.mirror.copier.LEAST_INTERVAL_MS", 150)
-    monkeypatch.setattr("penstock.client.mirror.copier.REFUSED_MS", 100)
+    monkeypatch.setattr("penstock.mirror.copier.LEAST_INTERVAL_MS", 150)
+    monkeypatch.setattr("penstock.mirror.copier.REFUSED_MS", 100)
     there, here = (cluster.bootstrap for cluster in clusters)
     async with BackupAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
         name = request.node.name[5:].replace("[", "-").rstrip("]")
@@ -891,7 +891,7 @@ async def test_groups_that_do_not_fit_are_in_the_way_and_patterns_choose(sites, 
     for name in names:
         await sites.admin.alter_offsets(name, {TopicPartition(sites.name, 0): 0})
     for module in ("groups", "preview"):
-        monkeypatch.setattr(f"penstock.client.mirror.{module}.COPIED_GROUPS", len(await sites.target.list_groups()) + 1)
+        monkeypatch.setattr(f"penstock.mirror.{module}.COPIED_GROUPS", len(await sites.target.list_groups()) + 1)
     assert (await sites.preview()).obstacles[0].startswith("2 groups do not fit here")
     chosen = await sites.preview("*-real")
     assert (chosen.groups, chosen.obstacles) == (names[2:], [])

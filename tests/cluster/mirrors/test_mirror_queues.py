@@ -7,8 +7,8 @@ import grpc
 import pytest
 
 from penstock.client import PenstockError, Producer, RetriedJobs
-from penstock.client.mirror.errors import PromotionRefusedError
-from penstock.client.mirror.target import MirrorTarget
+from penstock.mirror.errors import PromotionRefusedError
+from penstock.mirror.target import MirrorTarget
 from penstock.v1.mirror_service_pb2 import MIRROR_STATUS_FOLLOWING
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.mirrors import test_mirror_jobs

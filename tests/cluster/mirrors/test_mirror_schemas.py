@@ -9,13 +9,13 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.schema_registry.error import SchemaRegistryError
 from confluent_kafka.serialization import MessageField, SerializationContext
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.cli import run
 from penstock.client.admin.access import Acl
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.cli import run
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.acls import copy_acls
-from penstock.client.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings, release_schemas
+from penstock.mirror.acls import copy_acls
+from penstock.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings, release_schemas
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import schema_service_pb2 as pb
 from tests.client.mirror.schemas.registries import Registry, fixed

@@ -9,7 +9,7 @@ from penstock.client import Admin, Consumer
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from penstock.protocol import kafka_batch
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, build
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD

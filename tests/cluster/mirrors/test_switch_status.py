@@ -22,7 +22,7 @@ pytestmark = pytest.mark.long
 QUICK = """
 import sys
 from penstock.__main__ import main
-from penstock.client.mirror import switch_check
+from penstock.mirror import switch_check
 switch_check.PAUSE_MS = switch_check.LONGEST_PAUSE_MS = 200
 sys.exit(main())
 """

@@ -12,7 +12,7 @@ import pytest
 from penstock.client import Admin, Consumer, NewRecord, Producer, TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.target import MirrorTarget
+from penstock.mirror.target import MirrorTarget
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.cluster.conftest import CALM
 from tests.commands import run_process_async

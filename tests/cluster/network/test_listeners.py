@@ -16,7 +16,7 @@ from penstock.client import Admin
 from penstock.client.local import cluster as local
 from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_config
 from penstock.client.local.ports import free_ports
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from penstock.protocol.errors import from_status
 from penstock.protocol.loop_grpc.headers import DETAILS_KEY
 from penstock.v1 import cluster_service_pb2, consumer_service_pb2, group_service_pb2, queue_service_pb2

@@ -8,8 +8,8 @@ from dataclasses import replace
 import grpc
 import pytest
 
+from penstock.cli import run
 from penstock.client import Admin, Consumer, Producer, TopicPartition
-from penstock.client.cli import run
 from penstock.client.errors import InvalidRequestError
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

@@ -9,10 +9,10 @@ import pytest
 import typer
 from prometheus_client.parser import text_string_to_metric_families
 
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.calls.reports import RunReporter
-from penstock.client.backup.errors import BackupError
-from penstock.client.cli.tools.backup_reports import register_unregister
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.reports import RunReporter
+from penstock.backup.errors import BackupError
+from penstock.cli.tools.backup_reports import register_unregister
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.health_advice import advice_for
@@ -42,7 +42,7 @@ async def admin(cluster):
 @pytest.fixture(autouse=True)
 def _patient_reports(monkeypatch):
     """On a busy machine, a report would be dropped."""
-    monkeypatch.setattr("penstock.client.backup.calls.reports.TIMEOUT_S", 60)
+    monkeypatch.setattr("penstock.backup.calls.reports.TIMEOUT_S", 60)
 
 
 def samples(cluster, location):

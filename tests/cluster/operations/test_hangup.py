@@ -22,7 +22,7 @@ LOGGED = "SIGHUP is ignored"
 WAIT_S = 60
 WITHOUT_NOHUP = """
 import signal
-from penstock.client import cli
+from penstock import cli
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 cli.main()
 """

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 import typer
 
+from penstock.backup.restore.restore_job import RestoreJob
+from penstock.cli.topics import deletions, readers
 from penstock.client import Admin, TopicPartition, blocking
-from penstock.client.backup.restore.restore_job import RestoreJob
-from penstock.client.cli.topics import deletions, readers
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
@@ -98,7 +98,7 @@ def test_a_person_is_asked_and_may_say_no(shell, admin, topic, monkeypatch):
         raise typer.Abort
 
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
-    monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: True)
+    monkeypatch.setattr("penstock.cli.common.arguments.is_typed", lambda: True)
     monkeypatch.setattr(typer, "confirm", refuse)
     assert "up to 6 of 10 records" in shell.run("topic", "alter", topic, *A_DAY, code=1).err
     assert admin.describe_topic(topic).config.retention_ms is None
@@ -108,7 +108,7 @@ def test_a_person_is_asked_and_may_say_no(shell, admin, topic, monkeypatch):
 
 def test_a_script_on_a_terminal_is_not_asked_about_what_was_read(shell, admin, topic, monkeypatch):
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
-    monkeypatch.setattr("penstock.client.cli.common.arguments.is_typed", lambda: False)
+    monkeypatch.setattr("penstock.cli.common.arguments.is_typed", lambda: False)
     monkeypatch.setattr(typer, "confirm", lambda question, **_: pytest.fail(question))
     admin.create_queue(topic, dead_letter_topic=topic)
     shell("queue", "alter", topic, "--no-dead-letter-topic")

@@ -173,7 +173,7 @@ def test_purge_drops_what_was_confirmed(shell, admin, jobs, monkeypatch):
     assert "confirm with --yes" in shell.refusal("queue", "purge", jobs.queue, code=2)
     assert "no jobs from a topic 'other'" in shell.refusal("queue", "purge", jobs.queue, "--topic", "other")
     assert shell("queue", "purge", jobs.queue, "--topic", jobs.topic, "--dry-run")["purged"] == 5
-    monkeypatch.setattr("penstock.client.cli.queues.jobs.confirm", lambda *_: jobs.send(2))
+    monkeypatch.setattr("penstock.cli.queues.jobs.confirm", lambda *_: jobs.send(2))
     assert shell("queue", "purge", jobs.queue)["purged"] == 5
     assert jobs.take_all(2) == [(5, 1), (6, 1)]
 
@@ -359,7 +359,7 @@ def test_consume_keeps_its_lease_while_the_output_is_slow(shell, admin, jobs, mo
 
     printed, lease_s = [], 14  # half of it is left when it is extended, and outlasts a stall of this process
     jobs.create(admin, 3, lease_ms=1000 * lease_s)
-    monkeypatch.setattr("penstock.client.cli.records.printing.RecordPrinter.write", write)
+    monkeypatch.setattr("penstock.cli.records.printing.RecordPrinter.write", write)
     shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
     assert sorted(printed) == [b"0", b"1", b"2"]
     jobs.until(done=3, expired=0)

@@ -6,6 +6,10 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import pytest
 
+from penstock.cli.copying.copier import TopicCopier
+from penstock.cli.keys.reader import count_keys
+from penstock.cli.keys.sampling import PartitionBounds, select
+from penstock.cli.records import consume
 from penstock.client import (
     Admin,
     Consumer,
@@ -17,11 +21,7 @@ from penstock.client import (
     read_pieces,
     read_table,
 )
-from penstock.client.cli.records import consume
 from penstock.client.consumer import end_offsets
-from penstock.client.copying.copier import TopicCopier
-from penstock.client.keys.reader import count_keys
-from penstock.client.keys.sampling import PartitionBounds, select
 from penstock.client.tables.scan import TopicScan
 from penstock.v1.consumer_service_pb2 import SubscribeRequest
 from penstock.v1.consumer_service_pb2_grpc import ConsumerServiceStub
@@ -125,7 +125,7 @@ async def test_rule_110_a_subscription_reads_on(bootstrap, topic):
 
 @pytest.mark.nightly
 async def test_rule_110_a_copy_reads_on(bootstrap, topic, monkeypatch):
-    monkeypatch.setattr("penstock.client.copying.copier.POLL_RECORDS", 1)
+    monkeypatch.setattr("penstock.cli.copying.copier.POLL_RECORDS", 1)
     await topic.admin.create_topic(name := new_name("copy"), 1)
     await topic.overtake()
     consumer = Consumer(bootstrap, group=name, topics=topic.name, isolation="read_committed", auto_commit=False)
@@ -138,7 +138,7 @@ async def test_rule_110_a_copy_reads_on(bootstrap, topic, monkeypatch):
 @pytest.mark.nightly
 async def test_a_copy_that_compaction_stays_ahead_of_is_not_complete(bootstrap, topic, monkeypatch):
     monkeypatch.setattr(end_offsets, "MAX_MOVES", 0)
-    monkeypatch.setattr("penstock.client.copying.copier.POLL_RECORDS", 1)
+    monkeypatch.setattr("penstock.cli.copying.copier.POLL_RECORDS", 1)
     await topic.admin.create_topic(name := new_name("copy"), 1)
     await topic.overtake()
     consumer = Consumer(bootstrap, group=name, topics=topic.name, auto_commit=False)

@@ -5,14 +5,14 @@ import time
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Admin, TopicPartition, blocking
-from penstock.client.backup.calls.cluster import BackupAdmin
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
 from penstock.protocol.retention_pause import RetentionPause
 from tests import nodes
 from tests.cluster.mirrors.test_later_acls import running
@@ -120,7 +120,7 @@ def test_each_further_hop_keeps_the_pause_of_restored_records(shell, admin, boot
 def test_what_an_interrupted_restore_has_left_has_a_pause(shell, admin, bootstrap, tmp_path, monkeypatch):
     source = with_old_records(admin, bootstrap)
     shell("backup", "create", tmp_path, "--topics", source)
-    monkeypatch.setattr("penstock.client.backup.restore.restore_job.RestoreJob._open", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("penstock.backup.restore.restore_job.RestoreJob._open", lambda *_: asyncio.sleep(0))
     shell("backup", "restore", tmp_path, "--topics", source, "--rename", f"{source}={source}-back")
     assert admin.alter_topic(f"{source}-back", reset=["restoring"]).retention_pause.length_ms > 0
 

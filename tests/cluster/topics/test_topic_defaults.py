@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from penstock.cli import run
 from penstock.client import DeadLetter
 from penstock.client.blocking import Admin, Consumer, Producer
-from penstock.client.cli import run
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
-from penstock.node.listeners.kafka.admin.configs import OF_NODE, OF_TOPIC
+from penstock.node.kafka.admin.configs import OF_NODE, OF_TOPIC
 from penstock.node.settings.config import ConfigError, load
 from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.v1 import topic_service_pb2 as pb

@@ -14,8 +14,8 @@ from pathlib import Path
 import confluent_kafka
 import pytest
 
+from penstock.cli.copying.copier import TopicCopier
 from penstock.client import Admin, Consumer, Record, TopicPartition, blocking
-from penstock.client.copying.copier import TopicCopier
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.node.partitions.cleanup.policy import SMALL_BYTES

@@ -7,8 +7,8 @@ import grpc
 import pytest
 import typer
 
+from penstock.cli.topics import readers
 from penstock.client import TopicPartition, UnknownTopicError, blocking
-from penstock.client.cli.topics import readers
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM

@@ -6,8 +6,8 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Any, Self
 
-from penstock.node.listeners.kafka.server.versions import API_VERSIONS, APIS
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka.server.versions import API_VERSIONS, APIS
+from penstock.node.kafka.wire import WriteBuffer
 from tests.node.listeners.kafka.generated import both_ways
 
 TIMEOUT_S = 60.0

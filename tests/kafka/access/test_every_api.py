@@ -17,8 +17,8 @@ from penstock.node.guard.access.call_rules import (
     TOPIC,
     TRANSACTIONAL_ID,
 )
-from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.kafka.authorization import FOR_EVERYBODY, RULES
+from penstock.node.kafka.server.versions import APIS
 from tests.kafka.access.users import Users
 
 pytestmark = pytest.mark.long

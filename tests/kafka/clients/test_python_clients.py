@@ -6,8 +6,8 @@ import json
 import confluent_kafka
 import pytest
 
+from penstock.cli import run
 from penstock.client import Producer
-from penstock.client.cli import run
 from tests.kafka.clients.python_clients import NOT_INSTALLED, READERS, TIMEOUT_S, WRITERS, Sent, confluent_reads, create
 
 PLAIN_WRITERS = ("confluent", "aiokafka", "kafka-python", "penstock")

@@ -8,8 +8,8 @@ from contextlib import ExitStack, closing
 import pytest
 from confluent_kafka import Producer
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.consumer_protocol import (
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.groups.consumer_protocol import (
     assigned_partitions,
     write_assignment,
     write_subscription,

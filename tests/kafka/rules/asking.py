@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from tests.kafka.access.raw_client import RawClient
 
 TOPIC, OF_TOPIC, NO_ID = 2, 1, bytes(16)

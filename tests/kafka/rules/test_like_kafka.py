@@ -8,9 +8,9 @@ from unittest.mock import patch
 import grpc
 import pytest
 
+from penstock.cli import run
 from penstock.client import InvalidRequestError, blocking
-from penstock.client.cli import run
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from penstock.testing import LocalBroker
 from penstock.testing.broker import LIMITS
 from penstock.v1 import topic_service_pb2 as pb

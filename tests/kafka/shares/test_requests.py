@@ -8,7 +8,7 @@ import time
 import pytest
 
 from penstock.client import Admin
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue, seconds
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.shares.members import (

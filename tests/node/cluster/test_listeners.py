@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.cli.nodes.shared_addresses import shared_address_notes
 from penstock.client.admin.cluster import _broker
-from penstock.client.cli.nodes.shared_addresses import shared_address_notes
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.network.api_messages import broker_message
 from penstock.node.services.health.problems import problems, warnings

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from prometheus_client import Metric
 
+from penstock.node.console.authentication import ConsoleAuthenticator
+from penstock.node.console.listener import MAX_VALUES, ConsoleListener, ConsoleListenerState
+from penstock.node.console.sessions import LoginSessions
 from penstock.node.guard.access.guard import CallerCredentials
 from penstock.node.guard.access.identity import CallerIdentity, anonymous
-from penstock.node.listeners.console.authentication import ConsoleAuthenticator
-from penstock.node.listeners.console.listener import MAX_VALUES, ConsoleListener, ConsoleListenerState
-from penstock.node.listeners.console.sessions import LoginSessions
 from penstock.node.listeners.metrics import exporter
 from penstock.node.network import budget, http_server
 from penstock.node.network.budget import NodeBudget

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka.records.offsets import largest_time
+from penstock.node.kafka.records.offsets import largest_time
 from penstock.node.partitions.partition import SEARCH_STEPS
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

@@ -7,7 +7,7 @@ from dataclasses import replace
 import google_crc32c
 import pytest
 
-from penstock.node.listeners.kafka.records.sequences import arrival_of
+from penstock.node.kafka.records.sequences import arrival_of
 from penstock.node.requests import validation
 from penstock.node.requests.validation import admit, admit_kafka, admit_unread_kafka
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.backup.plans.restore_plan import requests
+from penstock.backup.plans.restore_plan import requests
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.requests.validation import admit_restored
 from penstock.protocol.batch import NOT_STAMPED, ProducerStamp, request_stamp, seal

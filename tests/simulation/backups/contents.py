@@ -3,8 +3,8 @@
 from dataclasses import asdict, dataclass, field
 from typing import NamedTuple
 
+from penstock.backup.formats.backup_format import METADATA, batches_in
 from penstock.client import TopicPartition
-from penstock.client.backup.formats.backup_format import METADATA, batches_in
 from penstock.protocol.payload import check_payload
 from penstock.storage import LogBatch, PartitionKey
 from penstock.v1.queue_service_pb2 import QueueStatePage

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from penstock.client.backup.formats.tier_format import INDEX_SUFFIX, spare_of
+from penstock.backup.formats.tier_format import INDEX_SUFFIX, spare_of
 from tests.simulation.backups import location
 from tests.simulation.cluster.faults import Faults
 

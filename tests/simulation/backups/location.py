@@ -7,8 +7,8 @@ import asyncio
 from collections import Counter
 from functools import partial
 
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo
+from penstock.backup.errors import BackupError, DamagedObjectError
+from penstock.backup.plans.backup_plan import StoredObjectInfo
 from tests.simulation.cluster.clocks import EPOCH_S
 
 ADDRESS = "/simulated/tier"

@@ -3,8 +3,8 @@
 from dataclasses import replace
 from typing import NamedTuple
 
-from penstock.client.backup.formats.backup_format import FOLDER, BackupManifest, backup_at
-from penstock.client.backup.locations.repository import NOTICE
+from penstock.backup.formats.backup_format import FOLDER, BackupManifest, backup_at
+from penstock.backup.locations.repository import NOTICE
 from penstock.storage import PartitionKey
 from tests.simulation.backups import contents, stored
 from tests.simulation.backups.audit import BackupAudit

@@ -2,15 +2,15 @@
 
 import asyncio
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.backup_run import back_up
+from penstock.backup.create.prune_job import KeptBackups
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.backup_format import backup_at, decode_manifest
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.client import PenstockError
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.backup_run import back_up
-from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.backup_format import backup_at, decode_manifest
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.protocol.reasons import Reason
 from tests.simulation.backups.faults import ATTACH, COMMIT, MANIFEST
 from tests.simulation.backups.location import ADDRESS, LocationClient

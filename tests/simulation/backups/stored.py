@@ -5,10 +5,10 @@
 
 from functools import lru_cache
 
-from penstock.client.backup.formats.backup_format import batches_in
-from penstock.client.backup.formats.log_end import LogId
-from penstock.client.backup.formats.tier_catalog import StoredIndexes
-from penstock.client.backup.formats.tier_format import spare_of
+from penstock.backup.formats.backup_format import batches_in
+from penstock.backup.formats.log_end import LogId
+from penstock.backup.formats.tier_catalog import StoredIndexes
+from penstock.backup.formats.tier_format import spare_of
 
 _decoded = lru_cache(maxsize=256)(StoredIndexes)
 

@@ -11,11 +11,11 @@ import struct
 from collections import deque
 from functools import cache
 
-from penstock.node.listeners.kafka.append_lists import CROWD
-from penstock.node.listeners.kafka.errors import EXPECTED_CODES, ErrorCode
-from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
-from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka.append_lists import CROWD
+from penstock.node.kafka.errors import EXPECTED_CODES, ErrorCode
+from penstock.node.kafka.messages.init_producer_id import InitProducerIdRequest
+from penstock.node.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.kafka.wire import WriteBuffer
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka

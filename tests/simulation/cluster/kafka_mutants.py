@@ -1,7 +1,7 @@
 """Deliberate bugs in the lists of small Kafka batches. Whole-system worlds with crowds find each."""
 
-from penstock.node.listeners.kafka.append_lists import AppendLists
-from penstock.node.listeners.kafka.records.produce import _DelayedProduce
+from penstock.node.kafka.append_lists import AppendLists
+from penstock.node.kafka.records.produce import _DelayedProduce
 from tests.mutation import Edit, Mutant
 from tests.simulation.cluster.mutants import failure_of
 from tests.simulation.cluster.plan import FIRST_CROWDED_SEED, has_crowds

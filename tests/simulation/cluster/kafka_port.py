@@ -8,9 +8,9 @@ import contextlib
 from types import SimpleNamespace
 from unittest import mock
 
+from penstock.node.kafka.records import produce
+from penstock.node.kafka.server.connection import KafkaConnection
 from penstock.node.listeners import startup
-from penstock.node.listeners.kafka.records import produce
-from penstock.node.listeners.kafka.server.connection import KafkaConnection
 
 KAFKA_PORT = 19092
 LISTED = "Kafka batches in lists"

@@ -4,25 +4,25 @@ import asyncio
 import contextlib
 from functools import partial
 
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.backup_run import back_up
+from penstock.backup.create.prune_job import KeptBackups
+from penstock.backup.errors import BackupError
+from penstock.backup.locations.leases import reading_chosen
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import Acl, AclFilter, Consumer, Producer, TopicExistsError, TopicPartition, UnknownTopicError
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.backup_run import back_up
-from penstock.client.backup.create.prune_job import KeptBackups
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.locations.leases import reading_chosen
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client.errors import InvalidRequestError
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.schemas import release_schemas
-from penstock.client.mirror.schemas.from_penstock import PenstockSchemaCopier
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.failover import ForcedPromotionJob
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.schemas import release_schemas
+from penstock.mirror.schemas.from_penstock import PenstockSchemaCopier
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.simulation.backups import contents

@@ -1,16 +1,16 @@
 """Deliberate bugs in the rules of backups. Each is searched for in small worlds that have just what it endangers."""
 
-from penstock.client.backup.calls.leaders import BackupLeaders
-from penstock.client.backup.create import positions
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.log_saver import LogSaver
-from penstock.client.backup.create.restore_point import RestorePointFinder
-from penstock.client.backup.formats.log_end import LogEnd
-from penstock.client.backup.plans import backup_plan, expiry
-from penstock.client.backup.plans.cluster_history import ClusterHistory
-from penstock.client.backup.restore import metadata_restore, restore_job
-from penstock.client.backup.restore.metadata_restore import MetadataRestore
-from penstock.client.backup.restore.restore_job import RestoreJob
+from penstock.backup.calls.leaders import BackupLeaders
+from penstock.backup.create import positions
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.log_saver import LogSaver
+from penstock.backup.create.restore_point import RestorePointFinder
+from penstock.backup.formats.log_end import LogEnd
+from penstock.backup.plans import backup_plan, expiry
+from penstock.backup.plans.cluster_history import ClusterHistory
+from penstock.backup.restore import metadata_restore, restore_job
+from penstock.backup.restore.metadata_restore import MetadataRestore
+from penstock.backup.restore.restore_job import RestoreJob
 from penstock.node.coordinators.transaction import commit_pause
 from penstock.node.coordinators.transaction.core import TransactionCoordinatorCore
 from penstock.node.partitions.compaction_bounds import CompactionBounds

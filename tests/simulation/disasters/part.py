@@ -3,9 +3,9 @@
 import contextlib
 from dataclasses import replace
 
-from penstock.client.backup.calls import leaders
-from penstock.client.backup.formats.backup_format import METADATA, backup_at
-from penstock.client.backup.plans import queue_plan
+from penstock.backup.calls import leaders
+from penstock.backup.formats.backup_format import METADATA, backup_at
+from penstock.backup.plans import queue_plan
 from penstock.node.coordinators.queue import operations
 from penstock.node.partitions import compaction_bounds, replicas
 from tests.mutation import applied

@@ -1,6 +1,6 @@
 """What the second cluster's backup service may delete in the location of the lost one (rules 100, 118 and 119)."""
 
-from penstock.client.backup.formats.backup_format import backup_at, decode_manifest
+from penstock.backup.formats.backup_format import backup_at, decode_manifest
 from tests.simulation.backups import stored
 from tests.violation import Violation
 

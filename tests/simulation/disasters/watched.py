@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from functools import partial
 
-from penstock.client.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client.errors import UnavailableError
 from penstock.protocol.reasons import Reason
 from tests.simulation.backups.service import BackupService

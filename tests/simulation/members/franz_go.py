@@ -7,7 +7,7 @@ which ends before the next one begins.
 
 import asyncio
 
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from tests.simulation.members.nodes import DisconnectedError
 from tests.simulation.members.process import BACKOFF_S, HEARTBEAT_S, MAX_POLL_S, NOTHING, RETRIABLE, Process, synced
 

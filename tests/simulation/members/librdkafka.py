@@ -1,6 +1,6 @@
 """librdkafka's consumer, and so confluent-kafka's, by the rules of rdkafka_cgrp.c in version 2.15."""
 
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from tests.simulation.members.nodes import DisconnectedError
 from tests.simulation.members.process import (
     BACKOFF_S,

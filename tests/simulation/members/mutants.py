@@ -1,9 +1,9 @@
 """Deliberate bugs in how the coordinator treats Kafka's members. The worlds of members must show each."""
 
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
-from penstock.node.listeners.kafka.groups import classic_apis, members
-from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
-from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
+from penstock.node.kafka.groups import classic_apis, members
+from penstock.node.kafka.groups.members import KafkaGroupMembers
+from penstock.node.kafka.groups.reconciliation import ConsumerMember
 from tests.mutation import Edit, Mutant, violations
 from tests.simulation.members import run
 

@@ -15,10 +15,10 @@ from penstock.node.coordinators.group.client_assigned.shell import ClientAssigne
 from penstock.node.coordinators.group.membership.dependencies import MembershipDependencies
 from penstock.node.coordinators.group.membership.join_request import GroupLimits
 from penstock.node.coordinators.group.membership.shell import GroupMembershipManager
-from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.groups import classic_apis, consumer_apis
-from penstock.node.listeners.kafka.groups.consumer_protocol import read_subscription
+from penstock.node.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.groups import classic_apis, consumer_apis
+from penstock.node.kafka.groups.consumer_protocol import read_subscription
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError

@@ -8,21 +8,21 @@ import asyncio
 import uuid
 from dataclasses import dataclass
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from penstock.node.listeners.kafka.messages.consumer_protocol_subscription import (
+from penstock.node.kafka.messages.consumer_protocol_subscription import (
     CONSUMER_PROTOCOL_SUBSCRIPTION,
     ConsumerProtocolSubscription,
     TopicPartition,
 )
-from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
-from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from penstock.node.listeners.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka.messages.heartbeat import HeartbeatRequest
+from penstock.node.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from penstock.node.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from penstock.node.kafka.messages.sync_group import SyncGroupRequest
+from penstock.node.kafka.wire import WriteBuffer
 from penstock.node.process.clock import wait_with_timeout
 from tests.node.coordinators.group.membership.metadata import GROUP
 from tests.node.listeners.kafka.groups.assignments import read_assignment

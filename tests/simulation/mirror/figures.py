@@ -5,7 +5,7 @@ A figure may overstate a loss, and never understate it. The methods raise Violat
 
 from typing import NamedTuple
 
-from penstock.client.mirror.check import CheckVerdict
+from penstock.mirror.check import CheckVerdict
 from penstock.v1 import mirror_service_pb2 as pb
 from tests.simulation.mirror.audit import ROUNDING_S
 from tests.violation import Violation

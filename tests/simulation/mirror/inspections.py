@@ -1,13 +1,13 @@
 """The commands that only look: `status`, `status --wait`, `check` and the dry runs. `figures` judges what they say."""
 
-from penstock.client.cli.mirror import status
-from penstock.client.mirror.check import check_partitions, pairs_of
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.preview import preview_mirror
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.runner import MirrorOptions
+from penstock.cli.mirror import status
+from penstock.mirror.check import check_partitions, pairs_of
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.failover import ForcedPromotionJob
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.preview import preview_mirror
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.runner import MirrorOptions
 from tests.simulation.mirror.figures import RUNNING
 from tests.simulation.mirror.programs import PATIENCE_MS, QUIET_MS, Job, MirrorProcess
 

@@ -12,12 +12,12 @@ from unittest import mock
 from uuid import UUID
 
 from penstock.client.admin.topic_config import config_message
-from penstock.client.mirror.errors import SourceUnavailableError
-from penstock.client.mirror.kafka import cluster as kafka_cluster
-from penstock.client.mirror.kafka.settings import ConnectionSettings
-from penstock.client.mirror.kafka.source import KafkaSource
-from penstock.client.mirror.source import SourceCluster, SourceGroup, SourceOffset, SourceTopic
 from penstock.client.records import TopicPartition
+from penstock.mirror.errors import SourceUnavailableError
+from penstock.mirror.kafka import cluster as kafka_cluster
+from penstock.mirror.kafka.settings import ConnectionSettings
+from penstock.mirror.kafka.source import KafkaSource
+from penstock.mirror.source import SourceCluster, SourceGroup, SourceOffset, SourceTopic
 from penstock.protocol.address import Address
 from tests.simulation.mirror.kafka_cluster import APPEND_TIMES, BROKERS, COMPACTED
 from tests.simulation.mirror.kafka_log import UNDEFINED

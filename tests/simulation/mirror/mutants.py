@@ -1,12 +1,12 @@
 """Deliberate bugs of mirrors: each of their rules taken away. A scripted world shows each, by the check named."""
 
-from penstock.client.mirror import ends, groups, move, preview, promotion, queues, topics
-from penstock.client.mirror.batches import run_of_nothing
-from penstock.client.mirror.check.comparison import PartitionComparison
-from penstock.client.mirror.kafka import batches, reader
-from penstock.client.mirror.partition import PartitionMirrorCore
-from penstock.client.mirror.source import NO_EPOCH
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_UNSPECIFIED
+from penstock.mirror import ends, groups, move, preview, promotion, queues, topics
+from penstock.mirror.batches import run_of_nothing
+from penstock.mirror.check.comparison import PartitionComparison
+from penstock.mirror.kafka import batches, reader
+from penstock.mirror.partition import PartitionMirrorCore
+from penstock.mirror.source import NO_EPOCH
 from penstock.node.coordinators.group.mirrors import copied_offsets, states
 from penstock.node.coordinators.group.offsets import committer
 from penstock.node.parts import records as record_subsystem

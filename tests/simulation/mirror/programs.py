@@ -6,19 +6,19 @@ import math
 from functools import partial
 
 from penstock.client import Admin, NewRecord, Producer
-from penstock.client.mirror.copier import CopyOptions
-from penstock.client.mirror.errors import (
+from penstock.client.records import CommitPoint, TopicPartition
+from penstock.mirror.copier import CopyOptions
+from penstock.mirror.errors import (
     MirrorError,
     MirrorReplacedError,
     PromotionRefusedError,
     SourceUnavailableError,
 )
-from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.move import move_group
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.records import CommitPoint, TopicPartition
+from penstock.mirror.failover import ForcedPromotionJob
+from penstock.mirror.move import move_group
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.simulation.cluster.process import ClientProcess

@@ -4,11 +4,11 @@ import contextlib
 from dataclasses import replace
 from unittest import mock
 
-from penstock.client.cli.mirror import status
-from penstock.client.mirror import batches, copier, ends, move, partition, promotion, runner
-from penstock.client.mirror.check import cursor
-from penstock.client.mirror.errors import PromotionRefusedError
+from penstock.cli.mirror import status
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED
+from penstock.mirror import batches, copier, ends, move, partition, promotion, runner
+from penstock.mirror.check import cursor
+from penstock.mirror.errors import PromotionRefusedError
 from tests.simulation.cluster.world import World
 from tests.simulation.kernel.scheduler import START
 from tests.simulation.mirror.audit import Audit

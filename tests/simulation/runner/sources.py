@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.simulation.runner.pool import ROOT
 from tests.simulation.runner.worlds import NAMED, Kind
 
-PRODUCT = ("proto", "storage", "raft", "client", "node")
+PRODUCT = ("proto", "storage", "raft", "client", "backup", "mirror", "node", "cli")
 SOURCES = (".py", ".c", ".h")
 RUNNER = Path(__file__).parent
 VARIABLES = ("SIMULATION_", "LASTING_")

@@ -2,13 +2,13 @@
 
 import asyncio
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.backup_format import path_of
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import backup_plan
-from penstock.client.backup.plans.restore_plan import logs_of, targets
-from penstock.client.backup.restore.backup_reader import BackupReader
-from penstock.client.backup.restore.verify_job import VerifyJob
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.backup_format import path_of
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import backup_plan
+from penstock.backup.plans.restore_plan import logs_of, targets
+from penstock.backup.restore.backup_reader import BackupReader
+from penstock.backup.restore.verify_job import VerifyJob
 from tests.simulation.backups import contents
 from tests.simulation.backups.location import ADDRESS, LocationClient
 from tests.simulation.backups.part import Backups

@@ -2,8 +2,8 @@
 
 from itertools import pairwise
 
-from penstock.client.backup.formats.backup_format import TIER, backup_at
-from penstock.client.backup.formats.tier_format import SPARE
+from penstock.backup.formats.backup_format import TIER, backup_at
+from penstock.backup.formats.tier_format import SPARE
 from penstock.storage import MoveStart, PartitionKey, ResetLog
 from tests.simulation.backups import stored
 from tests.simulation.backups.part import Backups

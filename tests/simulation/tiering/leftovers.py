@@ -1,7 +1,7 @@
 """What must be gone from the tiers of a cluster at rest, after some more backups have pruned them."""
 
-from penstock.client.backup.formats.backup_format import TIER
-from penstock.client.backup.formats.tier_format import SPARE
+from penstock.backup.formats.backup_format import TIER
+from penstock.backup.formats.tier_format import SPARE
 from tests.simulation.backups import stored
 from tests.simulation.backups.part import Backups
 from tests.simulation.tiering.invariants import pointer_of

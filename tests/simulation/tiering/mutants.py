@@ -2,17 +2,17 @@
 
 import inspect
 
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.manifest_pruner import ManifestPruner
-from penstock.client.backup.create.prune_job import PruneJob
-from penstock.client.backup.create.topic_saver import TopicSaver
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.restore import backup_reader
-from penstock.client.backup.restore.pruning_follower import PruningFollower
-from penstock.client.backup.restore.verify_job import VerifyJob
-from penstock.client.backup.tiers.catalog_writer import CatalogWriter
-from penstock.client.backup.tiers.inspection import TierInspection
-from penstock.client.backup.tiers.segment_writer import SegmentWriter
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.manifest_pruner import ManifestPruner
+from penstock.backup.create.prune_job import PruneJob
+from penstock.backup.create.topic_saver import TopicSaver
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.restore import backup_reader
+from penstock.backup.restore.pruning_follower import PruningFollower
+from penstock.backup.restore.verify_job import VerifyJob
+from penstock.backup.tiers.catalog_writer import CatalogWriter
+from penstock.backup.tiers.inspection import TierInspection
+from penstock.backup.tiers.segment_writer import SegmentWriter
 from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.services.health import tier_health
 from penstock.raft.metadata import apply_tiers

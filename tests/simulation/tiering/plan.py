@@ -5,10 +5,10 @@ import random
 from dataclasses import replace
 from unittest import mock
 
-from penstock.client.backup.formats import backup_format, tier_format
-from penstock.client.backup.locations import index_tree, leases, tier_listing
-from penstock.client.backup.plans import backup_plan, pack_plan
-from penstock.client.backup.tiers import catalog_writer, inspection, segment_writer
+from penstock.backup.formats import backup_format, tier_format
+from penstock.backup.locations import index_tree, leases, tier_listing
+from penstock.backup.plans import backup_plan, pack_plan
+from penstock.backup.tiers import catalog_writer, inspection, segment_writer
 from penstock.node.partitions.tier import manager, partition_tier
 from tests.simulation.backups.faults import STALLS
 from tests.simulation.cluster import plan as every_plan

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinatorDependencies
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.process.clock import wall_ms
 from penstock.protocol.errors import PenstockError

@@ -20,15 +20,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from penstock.node.listeners.kafka.errors import EXPECTED_CODES, ErrorCode
-from penstock.node.listeners.kafka.messages.add_partitions_to_txn import (
+from penstock.node.kafka.errors import EXPECTED_CODES, ErrorCode
+from penstock.node.kafka.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
-from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
-from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from penstock.node.listeners.kafka.messages.txn_offset_commit import (
+from penstock.node.kafka.messages.end_txn import EndTxnRequest
+from penstock.node.kafka.messages.init_producer_id import InitProducerIdRequest
+from penstock.node.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,

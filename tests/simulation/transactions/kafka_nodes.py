@@ -9,10 +9,10 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from penstock.node.coordinators.transaction.owners import NO_OWNERS
-from penstock.node.listeners.kafka import api as kafka_api
-from penstock.node.listeners.kafka.api import HandlerState, KafkaApi, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.kafka import api as kafka_api
+from penstock.node.kafka.api import HandlerState, KafkaApi, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.server.versions import APIS
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey
 from penstock.node.requests.validation import no_schemas
 from penstock.node.settings.config import NodeLimits

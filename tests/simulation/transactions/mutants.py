@@ -41,10 +41,10 @@ from penstock.node.coordinators.transaction.transitions import (
     TransactionWaitReason,
     fenced,
 )
-from penstock.node.listeners.kafka import transactions
-from penstock.node.listeners.kafka.late_requests import LateRequestFence
-from penstock.node.listeners.kafka.producer_progress import ProducerProgress
-from penstock.node.listeners.kafka.records.sequences import BatchArrival, RefusedBatchTracker, TransactionEpochStamper
+from penstock.node.kafka import transactions
+from penstock.node.kafka.late_requests import LateRequestFence
+from penstock.node.kafka.producer_progress import ProducerProgress
+from penstock.node.kafka.records.sequences import BatchArrival, RefusedBatchTracker, TransactionEpochStamper
 from penstock.node.partitions import producer_state
 from penstock.node.partitions.participant import PartitionTransactionManager
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey, TransactionRegistrationStatus

@@ -22,7 +22,7 @@ from tests.suites.move.way_back import move_back
 from tests.suites.move.workload import TOPICS, Workload, read
 from tests.suites.results import Result
 
-PENSTOCK = (sys.executable, "-m", "penstock.client.cli")
+PENSTOCK = (sys.executable, "-m", "penstock")
 BROKER = {
     "default.replication.factor": "3",
     "offsets.topic.num.partitions": "3",

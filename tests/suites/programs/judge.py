@@ -19,7 +19,7 @@ class Deliberate(NamedTuple):
     """`client.program`"""
     observation: str
     difference: str
-    """The name of a row of DIFFERENCES in node/listeners/kafka/differences.py."""
+    """The name of a row of DIFFERENCES in node/kafka/differences.py."""
 
 
 DELIBERATE: tuple[Deliberate, ...] = ()

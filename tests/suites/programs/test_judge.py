@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.node.listeners.kafka.differences import DIFFERENCES
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.differences import DIFFERENCES
+from penstock.node.kafka.errors import ErrorCode
 from tests.suites.programs import catalogue, contents, kept
 from tests.suites.programs.catalogue import HELD
 from tests.suites.programs.history import Event, History, Stage

@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 
 def _offsets_before_outputs() -> None:
-    from penstock.client.mirror.ends import OutputBarrier  # noqa: PLC0415  not in a node
+    from penstock.mirror.ends import OutputBarrier  # noqa: PLC0415  not in a node
 
     OutputBarrier._lacking = lambda *_: ()
 
 
 def _lag_ends_at_a_transaction() -> None:
-    from penstock.client.mirror.lag import MirrorLagTracker  # noqa: PLC0415  not in a node
-    from penstock.client.mirror.partition import PartitionMirrorCore  # noqa: PLC0415  not in a node
+    from penstock.mirror.lag import MirrorLagTracker  # noqa: PLC0415  not in a node
+    from penstock.mirror.partition import PartitionMirrorCore  # noqa: PLC0415  not in a node
 
     on_inspected = PartitionMirrorCore.on_inspected
 
@@ -52,5 +52,5 @@ if __name__ == "__main__":
     if bug.is_of_nodes:
         from penstock.node.main import main
     else:
-        from penstock.client.cli import main
+        from penstock.cli import main
     main()

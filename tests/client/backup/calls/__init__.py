@@ -1,1 +1,1 @@
-"""Tests of client/backup/calls."""
+"""Tests of backup/calls."""

@@ -2,9 +2,9 @@
 
 import pytest
 
+from penstock.backup.calls.cluster import BackupLogReader, LogChangedError
+from penstock.backup.plans.backup_plan import ResumePosition
 from penstock.client import Producer, TopicPartition
-from penstock.client.backup.calls.cluster import BackupLogReader, LogChangedError
-from penstock.client.backup.plans.backup_plan import ResumePosition
 from penstock.client.consumer.stored_stream import StoredBatchStream
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession

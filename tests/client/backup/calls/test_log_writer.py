@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from penstock.backup.calls import cluster
+from penstock.backup.calls.cluster import LATE_MS, LeaderCaller, RestoreLogWriter
 from penstock.client import TopicPartition
-from penstock.client.backup.calls import cluster
-from penstock.client.backup.calls.cluster import LATE_MS, LeaderCaller, RestoreLogWriter
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.backup_service_pb2 import RestoreBatchesResponse

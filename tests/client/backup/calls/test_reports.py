@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.calls.reports import RunReporter
-from penstock.client.backup.errors import BackupError
+from penstock.backup.calls.reports import RunReporter
+from penstock.backup.errors import BackupError
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

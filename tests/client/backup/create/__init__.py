@@ -1,1 +1,1 @@
-"""Tests of client/backup/create."""
+"""Tests of backup/create."""

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.create.prune_job import KeptBackups, prune
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.backup_format import name_of, path_of
-from penstock.client.backup.formats.tier_format import TierObjectName
-from penstock.client.backup.locations.repository import NOTICE, BackupRepository
-from penstock.client.backup.plans.backup_plan import KEPT_MS, StoredObjectInfo, pruning, unneeded_in_tiers
+from penstock.backup.create.prune_job import KeptBackups, prune
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.backup_format import name_of, path_of
+from penstock.backup.formats.tier_format import TierObjectName
+from penstock.backup.locations.repository import NOTICE, BackupRepository
+from penstock.backup.plans.backup_plan import KEPT_MS, StoredObjectInfo, pruning, unneeded_in_tiers
 from penstock.v1.backup_service_pb2 import ListTiersResponse
 from tests.client.backup.bucket import serving
 from tests.client.backup.restore.test_restoring import FIRST, NEW, OLD, SECOND

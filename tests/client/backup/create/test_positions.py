@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.backup.create.positions import earlier_state, first_jobs
-from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.formats.backup_format import BackupManifest, decode_manifest, encode_manifest, name_of
-from penstock.client.backup.formats.log_end import LogId
-from penstock.client.backup.plans.queue_plan import LOG_START
+from penstock.backup.create.positions import earlier_state, first_jobs
+from penstock.backup.errors import DamagedObjectError
+from penstock.backup.formats.backup_format import BackupManifest, decode_manifest, encode_manifest, name_of
+from penstock.backup.formats.log_end import LogId
+from penstock.backup.plans.queue_plan import LOG_START
 from penstock.v1.queue_service_pb2 import QueueStatePage
 
 MANIFEST = BackupManifest("name", 0, "c", "m", (), (), inexact=())

@@ -11,16 +11,16 @@ from itertools import count
 import pytest
 
 from penstock import _system
-from penstock.client.backup.create import manifest_pruner
-from penstock.client.backup.create.manifest_pruner import ManifestPruner
-from penstock.client.backup.create.prune_job import KeptBackups, prune_all
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.backup_format import encode_manifest, path_of
-from penstock.client.backup.locations import leases
-from penstock.client.backup.locations.repository import BackupRepository, damaged_objects
-from penstock.client.backup.plans.restore_plan import logs_of, targets
-from penstock.client.backup.restore.backup_reader import BackupReader
-from penstock.client.backup.restore.verify_job import leased_verify_job
+from penstock.backup.create import manifest_pruner
+from penstock.backup.create.manifest_pruner import ManifestPruner
+from penstock.backup.create.prune_job import KeptBackups, prune_all
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.backup_format import encode_manifest, path_of
+from penstock.backup.locations import leases
+from penstock.backup.locations.repository import BackupRepository, damaged_objects
+from penstock.backup.plans.restore_plan import logs_of, targets
+from penstock.backup.restore.backup_reader import BackupReader
+from penstock.backup.restore.verify_job import leased_verify_job
 from tests.client.backup.world import cut_of, write_backup
 from tests.mutation import SourceMutant
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.formats.backup_format import encode_manifest, path_of
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.formats.backup_format import encode_manifest, path_of
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.rate_limiter import ByteRateLimiter
 from tests.client.backup.create.test_pruning_safety import NAMES, now_ms, pruned, shortened, whole_backups
 from tests.client.backup.world import cut_of, write_backup
 from tests.node.partitions.tier.world import REFUSALS, UUID, World, refuse

@@ -1,1 +1,1 @@
-"""Tests of client/backup/formats."""
+"""Tests of backup/formats."""

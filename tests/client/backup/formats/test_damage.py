@@ -3,7 +3,7 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.formats.backup_format import (
     LostOffsets,
     OffsetGap,
     batches_in,

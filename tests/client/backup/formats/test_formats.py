@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.errors import BackupError, DamagedObjectError
+from penstock.backup.formats.backup_format import (
     MAX_SPAN,
     BackupManifest,
     BackupSegment,
@@ -24,8 +24,8 @@ from penstock.client.backup.formats.backup_format import (
     encode_manifest,
     name_at,
 )
-from penstock.client.backup.locations.s3_store import check_credentials
-from penstock.client.backup.plans.restore_plan import (
+from penstock.backup.locations.s3_store import check_credentials
+from penstock.backup.plans.restore_plan import (
     MAX_REQUEST_BYTES,
     TopicToRestore,
     config_of,
@@ -34,7 +34,7 @@ from penstock.client.backup.plans.restore_plan import (
     requests,
     targets,
 )
-from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.batch import NewRecord, ProducerStamp, build, header_of, read, seal
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD

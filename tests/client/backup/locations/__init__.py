@@ -1,1 +1,1 @@
-"""Tests of client/backup/locations."""
+"""Tests of backup/locations."""

@@ -12,9 +12,9 @@ import threading
 import time
 from contextlib import suppress
 
-from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.locations import s3_loop
-from penstock.client.backup.locations.s3_store import S3ObjectStore
+from penstock.backup.errors import DamagedObjectError
+from penstock.backup.locations import s3_loop
+from penstock.backup.locations.s3_store import S3ObjectStore
 
 POLL_S = 0.001
 store = S3ObjectStore("s3://b/p")

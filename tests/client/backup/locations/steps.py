@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from penstock.client.backup.errors import DamagedObjectError
-from penstock.client.backup.locations.object_store import ObjectStore
+from penstock.backup.errors import DamagedObjectError
+from penstock.backup.locations.object_store import ObjectStore
 
 
 async def keeps_objects(store: ObjectStore) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.locations.folder_store import FolderObjectStore
+from penstock.backup.errors import BackupError
+from penstock.backup.locations.folder_store import FolderObjectStore
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.locations.object_store import open_store
+from penstock.backup.errors import BackupError
+from penstock.backup.locations.object_store import open_store
 from tests.client.backup.locations.steps import creates, keeps_objects, reads_ranges, scans
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 

@@ -14,15 +14,15 @@ from pathlib import Path
 import pytest
 import trustme
 
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.formats.backup_format import SEGMENTS
-from penstock.client.backup.locations.repository import BackupRepository, damaged_objects
-from penstock.client.backup.locations.s3_store import LONGEST_PAUSE_MS, MAX_SHOWN, S3ObjectStore
-from penstock.client.backup.plans.backup_plan import MIN_ARCHIVED_BYTES, StoredObjectInfo, first_to_be_archived
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreOptions
-from penstock.client.cli import run
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.errors import BackupError, DamagedObjectError
+from penstock.backup.formats.backup_format import SEGMENTS
+from penstock.backup.locations.repository import BackupRepository, damaged_objects
+from penstock.backup.locations.s3_store import LONGEST_PAUSE_MS, MAX_SHOWN, S3ObjectStore
+from penstock.backup.plans.backup_plan import MIN_ARCHIVED_BYTES, StoredObjectInfo, first_to_be_archived
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreOptions
+from penstock.cli import run
 from penstock.client.local.ports import free_ports
 from tests.client.backup.bucket import Answer, Bucket, Fault, Request, error, serving
 from tests.client.backup.locations.steps import creates, reads_ranges, scanned, scans
@@ -137,7 +137,7 @@ async def test_a_proxy_that_has_no_route_for_deleting_in_bulk(bucket: Bucket, cl
 async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
+    monkeypatch.setattr("penstock.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
     bucket.fail("hang")
     writing = asyncio.create_task(clock.store().write("a", b"x"))
     await asyncio.sleep(0)  # the first request is under way, and may time out before the store sees it
@@ -150,7 +150,7 @@ async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
 async def test_a_silent_request_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch, fault: Fault
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.2))
+    monkeypatch.setattr("penstock.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.2))
     bucket.objects, store = {"p/d/a": b"x"}, clock.store()
     bucket.fail(fault)
     assert await store.read("d/a") == b"x"
@@ -166,7 +166,7 @@ async def test_a_silent_request_is_repeated(
 async def test_a_large_object_passes_a_slow_connection(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("penstock.client.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
+    monkeypatch.setattr("penstock.backup.locations.s3_store.SILENCE_TIMEOUT", timedelta(seconds=0.5))
     content, store = bytes(300_000), clock.store()
     bucket.pace = lambda: time.sleep(0.12)  # the library's timers follow only the real clock
     await store.write("a", content)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.locations.s3_store import check_credentials, endpoint_of
+from penstock.backup.errors import BackupError
+from penstock.backup.locations.s3_store import check_credentials, endpoint_of
 
 KEYS = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
 WEB = {"AWS_WEB_IDENTITY_TOKEN_FILE": "/token", "AWS_ROLE_ARN": "arn:role"}

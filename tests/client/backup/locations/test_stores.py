@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.errors import BackupError, DamagedObjectError
-from penstock.client.backup.formats.backup_format import name_of
-from penstock.client.backup.locations.folder_store import FolderObjectStore
-from penstock.client.backup.locations.object_store import DryRunStore, open_store
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.cli import run
+from penstock.backup.errors import BackupError, DamagedObjectError
+from penstock.backup.formats.backup_format import name_of
+from penstock.backup.locations.folder_store import FolderObjectStore
+from penstock.backup.locations.object_store import DryRunStore, open_store
+from penstock.backup.locations.repository import BackupRepository
+from penstock.cli import run
 from tests.client.backup.locations.steps import creates, keeps_objects, reads_ranges, scanned, scans
 
 
@@ -34,7 +34,7 @@ async def test_a_folder_and_a_dry_run_scan_create_and_read_ranges(step, tmp_path
 
 async def test_a_folder_is_scanned_in_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"FIRST_PASS_NAMES": 2, "MOST_PASS_NAMES": 5, "PAGE_NAMES": 2}.items():
-        monkeypatch.setattr(f"penstock.client.backup.locations.folder_store.{name}", value)
+        monkeypatch.setattr(f"penstock.backup.locations.folder_store.{name}", value)
     await scans(FolderObjectStore(tmp_path))
 
 

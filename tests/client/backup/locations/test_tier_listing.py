@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.formats.tier_format import TierObjectName
-from penstock.client.backup.locations.folder_store import FolderObjectStore
-from penstock.client.backup.locations.object_store import DryRunStore
-from penstock.client.backup.locations.tier_listing import list_named
+from penstock.backup.formats.tier_format import TierObjectName
+from penstock.backup.locations.folder_store import FolderObjectStore
+from penstock.backup.locations.object_store import DryRunStore
+from penstock.backup.locations.tier_listing import list_named
 
 
 def path_of(topic: bytes, sequence: int) -> str:

@@ -1,1 +1,1 @@
-"""Tests of client/backup/plans."""
+"""Tests of backup/plans."""

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup.formats.backup_format import BackupManifest, encode_manifest, name_at, name_of, path_of
-from penstock.client.backup.plans.backup_times import BackupTimes, last_before, worth_reading
-from penstock.client.cli import run
+from penstock.backup.formats.backup_format import BackupManifest, encode_manifest, name_at, name_of, path_of
+from penstock.backup.plans.backup_times import BackupTimes, last_before, worth_reading
+from penstock.cli import run
 
 MINUTE, HOUR, YEAR = 60_000, 3_600_000, 365 * 86_400_000
 START = 1_700_000_000_000

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup.formats.backup_format import name_at
-from penstock.client.backup.plans import expiry as plans
-from penstock.client.backup.plans.backup_plan import DAY_MS
-from penstock.client.backup.plans.expiry import HOUR_MS, BackupOutline, KeptBackups, TopicOutline
+from penstock.backup.formats.backup_format import name_at
+from penstock.backup.plans import expiry as plans
+from penstock.backup.plans.backup_plan import DAY_MS
+from penstock.backup.plans.expiry import HOUR_MS, BackupOutline, KeptBackups, TopicOutline
 from tests.mutation import SourceMutant
 
 pytestmark = pytest.mark.long

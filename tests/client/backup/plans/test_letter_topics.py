@@ -2,10 +2,10 @@
 
 import pytest
 
-from penstock.client.backup.plans.backup_plan import chosen
-from penstock.client.backup.plans.letter_topics import new_name
-from penstock.client.mirror.source import SourceTopic
-from penstock.client.mirror.topics import TopicSelection, config_of
+from penstock.backup.plans.backup_plan import chosen
+from penstock.backup.plans.letter_topics import new_name
+from penstock.mirror.source import SourceTopic
+from penstock.mirror.topics import TopicSelection, config_of
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of
 from penstock.v1.topic_service_pb2 import TopicConfig
 

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.backup.create.backup_job import _clamped
-from penstock.client.backup.formats import backup_format
-from penstock.client.backup.formats.backup_format import BackupSegment, GroupOffsetBackup, PartitionBackup, TopicBackup
-from penstock.client.backup.plans.backup_plan import (
+from penstock.backup.create.backup_job import _clamped
+from penstock.backup.formats import backup_format
+from penstock.backup.formats.backup_format import BackupSegment, GroupOffsetBackup, PartitionBackup, TopicBackup
+from penstock.backup.plans.backup_plan import (
     KEPT_MS,
     ResumePosition,
     chosen,
@@ -29,7 +29,7 @@ STEPS = st.lists(st.tuples(APPENDS, st.floats(0, 1), st.integers(0, 3)), min_siz
 def small_segments():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(backup_format, "MIN_SEGMENT_BYTES", 2000)
-        patch.setattr("penstock.client.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 2000)
+        patch.setattr("penstock.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 2000)
         patch.setattr(backup_format, "MEAN_SEGMENT_BYTES", 3000)
         patch.setattr(backup_format, "MAX_SEGMENT_BYTES", 8000)
         yield
@@ -99,7 +99,7 @@ def test_what_stays_of_the_last_backup(log_start, end, present, kept, position) 
 def test_a_little_news_is_stored_about_once_and_in_few_segments(monkeypatch) -> None:
     monkeypatch.setattr(backup_format, "MIN_SEGMENT_BYTES", 1 << 21)
     monkeypatch.setattr(backup_format, "MAX_SEGMENT_BYTES", 1 << 24)
-    monkeypatch.setattr("penstock.client.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 1 << 21)
+    monkeypatch.setattr("penstock.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 1 << 21)
     log, store, former = Log(), {}, None
     log.append(1000, 1_000_000)
     for number in range(288):
@@ -112,7 +112,7 @@ def test_a_little_news_is_stored_about_once_and_in_few_segments(monkeypatch) -> 
 def test_a_compacted_log_is_stored_again_only_where_records_were_removed(monkeypatch) -> None:
     for name, size in (("MIN", 1 << 21), ("MEAN", 1 << 23), ("MAX", 1 << 24)):
         monkeypatch.setattr(backup_format, f"{name}_SEGMENT_BYTES", size)
-    monkeypatch.setattr("penstock.client.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 1 << 21)
+    monkeypatch.setattr("penstock.backup.plans.backup_plan.MIN_SEGMENT_BYTES", 1 << 21)
     rng, sizes, segments = random.Random(1), {}, []
     batches = [rng.randbytes(16_000) for _ in range(250)]
     for _ in range(38):  # as many as the shipped service keeps

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.formats.backup_format import (
     METADATA,
     BackupManifest,
     PartitionBackup,
@@ -14,15 +14,15 @@ from penstock.client.backup.formats.backup_format import (
     decode_manifest,
     encode_manifest,
 )
-from penstock.client.backup.plans.backup_plan import StoredObjectInfo, pruning
-from penstock.client.backup.plans.queue_plan import (
+from penstock.backup.plans.backup_plan import StoredObjectInfo, pruning
+from penstock.backup.plans.queue_plan import (
     PAGE_JOBS,
     pages_of,
     restored_partitions,
     restored_retries,
     saved_state,
 )
-from penstock.client.backup.plans.restore_plan import TopicToRestore
+from penstock.backup.plans.restore_plan import TopicToRestore
 from penstock.node.coordinators.queue.operations import STATE_PAGE_JOBS
 from penstock.v1.queue_service_pb2 import OpenJob, QueueOffset, QueuePartitionState, QueueStatePage
 

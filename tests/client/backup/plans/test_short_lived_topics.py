@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.storage import pruning as benchmark
-from penstock.client.backup.create import manifest_pruner
-from penstock.client.backup.create.prune_job import prune_all, surplus_warning
-from penstock.client.backup.formats.backup_format import name_at
-from penstock.client.backup.plans import expiry as plans
-from penstock.client.backup.plans.backup_plan import DAY_MS
-from penstock.client.backup.plans.expiry import HOUR_MS, BackupOutline, KeptBackups, TopicOutline
+from penstock.backup.create import manifest_pruner
+from penstock.backup.create.prune_job import prune_all, surplus_warning
+from penstock.backup.formats.backup_format import name_at
+from penstock.backup.plans import expiry as plans
+from penstock.backup.plans.backup_plan import DAY_MS
+from penstock.backup.plans.expiry import HOUR_MS, BackupOutline, KeptBackups, TopicOutline
 from penstock.protocol.backup_reports import MAX_FAILURE_CHARACTERS
 from tests.client.backup.create.test_pruning_safety import NAMES, filled, now_ms, whole_backups
 from tests.client.backup.plans.test_expiry import RUN_MS, SHIPPED, with_orders

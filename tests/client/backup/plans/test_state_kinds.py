@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.backup.plans.state_kinds import QUEUES, QUOTAS, STATE_KINDS, CopyTool, walk
+from penstock.backup.plans.state_kinds import QUEUES, QUOTAS, STATE_KINDS, CopyTool, walk
 from penstock.internal.v1 import offsets_pb2, queues_pb2, transactions_pb2
 from penstock.raft.metadata import image
 from penstock.raft.metadata.access import AccessControlImage

@@ -1,1 +1,1 @@
-"""Tests of client/backup/restore."""
+"""Tests of backup/restore."""

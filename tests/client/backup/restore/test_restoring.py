@@ -9,14 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, DiskReadError
+from penstock.backup.formats.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
+from penstock.backup.locations.folder_store import FolderObjectStore
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.admin.topic_config import config_message, config_of
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError, DiskReadError
-from penstock.client.backup.formats.backup_format import METADATA, SEGMENTS, LostOffsets, SegmentWithContent, path_of
-from penstock.client.backup.locations.folder_store import FolderObjectStore
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD

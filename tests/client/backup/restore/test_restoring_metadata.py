@@ -5,12 +5,12 @@ from itertools import count
 
 import pytest
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.backup_format import METADATA, BackupSegmentBuilder, name_of
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.schema_plan import archive_of
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import BackupReader, RestoreJob, RestoreOptions
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.backup_format import METADATA, BackupSegmentBuilder, name_of
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.schema_plan import archive_of
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import BackupReader, RestoreJob, RestoreOptions
 from penstock.client.errors import InvalidRequestError
 from penstock.client.schemas.codec import head_of
 from penstock.internal.v1 import controller_pb2, data_pb2

@@ -1,1 +1,1 @@
-"""Tests of client/backup/tiers."""
+"""Tests of backup/tiers."""

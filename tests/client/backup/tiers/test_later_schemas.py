@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DiskReadError
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.errors import ArchivedObjectError, BackupError, DiskReadError
+from penstock.backup.formats.backup_format import (
     METADATA,
     BackupManifest,
     TopicBackup,
@@ -14,9 +14,9 @@ from penstock.client.backup.formats.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.restore.restore_job import RestoreJob, RestoreOptions
-from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
+from penstock.backup.tiers.tier_recovery import save_later_records
 from penstock.client.schemas.codec import head_of
 from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.recreation import commands_of

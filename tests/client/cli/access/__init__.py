@@ -1,1 +1,1 @@
-"""Tests of client/cli/access."""
+"""Tests of cli/access."""

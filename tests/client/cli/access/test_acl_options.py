@@ -5,9 +5,8 @@ from typing import Any
 import pytest
 import typer
 
-from penstock.client import Acl, AclFilter
-from penstock.client.cli.access.acl import AclOptions, parameters, selection
-from penstock.client.cli.common.acl_text import (
+from penstock.cli.access.acl import AclOptions, parameters, selection
+from penstock.cli.common.acl_text import (
     AclResourcePattern,
     grant_command,
     hint,
@@ -15,6 +14,7 @@ from penstock.client.cli.common.acl_text import (
     resource_of,
     resource_text,
 )
+from penstock.client import Acl, AclFilter
 from penstock.client.errors import access_denied
 
 pytestmark = pytest.mark.long

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.cli.access.client import show_clients
+from penstock.cli.settings import Format, Settings
 from penstock.client import BrokerClients, ClientUsage, PenstockError
-from penstock.client.cli.access.client import show_clients
-from penstock.client.cli.settings import Format, Settings
 from penstock.protocol.reasons import Reason
 
 pytestmark = pytest.mark.long

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import typer
 
-from penstock.client.cli.access.user import new_password
-from penstock.client.cli.tools.debug import from_files
+from penstock.cli.access.user import new_password
+from penstock.cli.tools.debug import from_files
 from tests.protocol.test_text_files import each_way, saved
 
 pytestmark = pytest.mark.long

@@ -1,1 +1,1 @@
-"""Tests of client/cli/common."""
+"""Tests of cli/common."""

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 import typer
 
+from penstock.cli.common.arguments import confirm_on_terminal
+from penstock.cli.nodes.cluster import _warn_of_two
+from penstock.cli.settings import Settings
 from penstock.client import BrokerDescription, ClusterDescription
-from penstock.client.cli.common.arguments import confirm_on_terminal
-from penstock.client.cli.nodes.cluster import _warn_of_two
-from penstock.client.cli.settings import Settings
 
 pytestmark = pytest.mark.long
 

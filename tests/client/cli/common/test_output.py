@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli import main
-from penstock.client.cli.common.output import OutputTable, show, table_lines
-from penstock.client.cli.settings import Settings
+from penstock.cli import main
+from penstock.cli.common.output import OutputTable, show, table_lines
+from penstock.cli.settings import Settings
 
 pytestmark = pytest.mark.long
 

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from penstock.cli.common.move_goals import EvenNodes
+from penstock.cli.common.reassignments import hindered
 from penstock.client import BrokerDescription, Reassignment
 from penstock.client.admin.reassignments import reassignments_of
-from penstock.client.cli.common.move_goals import EvenNodes
-from penstock.client.cli.common.reassignments import hindered
 
 pytestmark = pytest.mark.long
 

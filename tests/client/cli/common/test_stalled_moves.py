@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.common.stalled_moves import STALL_S, MoveProgress, causes
 from penstock.client import BrokerDescription, HealthProblem, PartitionDescription, Reassignment
-from penstock.client.cli.common.stalled_moves import STALL_S, MoveProgress, causes
 
 pytestmark = pytest.mark.long
 

@@ -9,11 +9,12 @@ from collections.abc import Callable
 
 import pytest
 
-from penstock.client import Record, cli
-from penstock.client.cli.common.output import OutputTable, say, show
-from penstock.client.cli.records.formatters import BytesEncoding, json_formatter, tsv_formatter, value_formatter
-from penstock.client.cli.records.printing import RecordPrinter
-from penstock.client.cli.settings import Format, Settings
+from penstock import cli
+from penstock.cli.common.output import OutputTable, say, show
+from penstock.cli.records.printing import RecordPrinter
+from penstock.cli.settings import Format, Settings
+from penstock.client import Record
+from penstock.client.text.formatters import BytesEncoding, json_formatter, tsv_formatter, value_formatter
 
 pytestmark = pytest.mark.long
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from penstock.client.cli.common import typed
+from penstock.cli.common import typed
 
 pytestmark = pytest.mark.long
 

@@ -1,1 +1,1 @@
-"""Tests of client/cli/groups."""
+"""Tests of cli/groups."""

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from penstock.cli.common.times import duration_text, parse_time, time_text
+from penstock.cli.groups.group_text import ranges
 from penstock.client import blocking
-from penstock.client.cli.common.times import duration_text, parse_time, time_text
-from penstock.client.cli.groups.group_text import ranges
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb

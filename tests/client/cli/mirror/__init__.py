@@ -1,1 +1,1 @@
-"""Tests of client/cli/mirror."""
+"""Tests of cli/mirror."""

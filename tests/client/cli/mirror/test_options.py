@@ -6,8 +6,8 @@ import shlex
 import pytest
 import typer
 
-from penstock.client import cli
-from penstock.client.cli.mirror.source_options import source_of
+from penstock import cli
+from penstock.cli.mirror.source_options import source_of
 from tests.docs.repository import ROOT
 from tests.refusing import REFUSING
 
@@ -96,7 +96,7 @@ def test_each_command_of_the_manual_gets_as_far_as_the_cluster(monkeypatch):
     def connect(*_):
         raise ConnectingError
 
-    monkeypatch.setattr("penstock.client.cli.settings.Settings.admin", connect)
+    monkeypatch.setattr("penstock.cli.settings.Settings.admin", connect)
     assert len(lines) > 20
     for line in sorted(lines):
         with pytest.raises(ConnectingError):

@@ -4,15 +4,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from penstock.cli.mirror.loss_text import loss_statement
+from penstock.cli.mirror.progress import FirstCopyMeter, following_text, is_in_first_copy
+from penstock.cli.mirror.status import _document, has_all_of, problem_lines
 from penstock.client import TopicPartition
 from penstock.client.admin.descriptions import BrokerUsage
-from penstock.client.cli.mirror.loss_text import loss_statement
-from penstock.client.cli.mirror.progress import FirstCopyMeter, following_text, is_in_first_copy
-from penstock.client.cli.mirror.status import _document, has_all_of, problem_lines
-from penstock.client.mirror.failover import ForcedPartition, ForcedPromotion
-from penstock.client.mirror.preview import free_bytes, left_of
-from penstock.client.mirror.runner import TopicProgress
-from penstock.client.mirror.source import SourceBounds
+from penstock.mirror.failover import ForcedPartition, ForcedPromotion
+from penstock.mirror.preview import free_bytes, left_of
+from penstock.mirror.runner import TopicProgress
+from penstock.mirror.source import SourceBounds
 from penstock.node.coordinators.group.mirrors.status import mirror_status
 from penstock.node.coordinators.group.offsets.mirror_state import MirrorReport, MirrorState
 from penstock.v1 import mirror_service_pb2 as pb

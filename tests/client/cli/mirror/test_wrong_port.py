@@ -5,7 +5,7 @@ import struct
 
 import pytest
 
-from penstock.client.mirror.port_probe import speaks_only_kafka
+from penstock.mirror.port_probe import speaks_only_kafka
 from tests.refusing import REFUSING
 
 pytestmark = pytest.mark.long
@@ -26,7 +26,7 @@ async def closes(_, writer):
 
 @pytest.mark.parametrize(("serve", "expected"), [(kafka, True), (closes, False)])
 async def test_only_kafka_is_called_kafka(serve, expected, monkeypatch):
-    monkeypatch.setattr("penstock.client.mirror.port_probe.TIMEOUT_S", 60)
+    monkeypatch.setattr("penstock.mirror.port_probe.TIMEOUT_S", 60)
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         assert await speaks_only_kafka(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") is expected
 

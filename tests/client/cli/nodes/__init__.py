@@ -1,1 +1,1 @@
-"""Tests of client/cli/nodes."""
+"""Tests of cli/nodes."""

@@ -5,6 +5,8 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.nodes import broker
+from penstock.cli.nodes.broker import until_back, why_not_back
 from penstock.client import (
     Admin,
     BrokerDescription,
@@ -15,8 +17,6 @@ from penstock.client import (
     StoreRoom,
     TopicDescription,
 )
-from penstock.client.cli.nodes import broker
-from penstock.client.cli.nodes.broker import until_back, why_not_back
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.client.cli.test_commands import Penstock, penstock

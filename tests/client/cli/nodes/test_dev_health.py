@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from penstock.cli.nodes.health import as_dev, dev_advice
 from penstock.client import HealthProblem, HealthReport
-from penstock.client.cli.nodes.health import as_dev, dev_advice
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 

@@ -6,9 +6,9 @@ import subprocess
 import pytest
 import typer
 
+from penstock.cli import app
+from penstock.cli.nodes.health import advice_lines
 from penstock.client import HealthProblem
-from penstock.client.cli import app
-from penstock.client.cli.nodes.health import advice_lines
 from penstock.protocol.health_advice import ADVICE, CONDITIONS, advice_for
 from tests.docs.repository import ROOT
 
@@ -37,7 +37,7 @@ SERVER = "".join(
         *(f"services/{name}" for name in SERVICES),
         "cluster/vitals/conditions.py",
         "cluster/vitals/identities.py",
-        "../client/cli/nodes/health.py",
+        "../cli/nodes/health.py",
     )
 )
 

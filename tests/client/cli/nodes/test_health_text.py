@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from penstock.cli.nodes import health
+from penstock.cli.nodes.health import as_seen_here, health_table
 from penstock.client import (
     BrokerDescription,
     BrokerUsage,
@@ -13,8 +15,6 @@ from penstock.client import (
     RequestTimeoutError,
     UnavailableError,
 )
-from penstock.client.cli.nodes import health
-from penstock.client.cli.nodes.health import as_seen_here, health_table
 from penstock.protocol.reasons import Reason
 from tests.mutation import SourceMutant
 

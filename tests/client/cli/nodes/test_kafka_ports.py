@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.cli.nodes.kafka_ports import unreachable_kafka_ports
+from penstock.cli.nodes.kafka_ports import unreachable_kafka_ports
 
 pytestmark = pytest.mark.long
 

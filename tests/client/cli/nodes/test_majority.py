@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from penstock.cli import run
+from penstock.cli.nodes.health import without_controller
+from penstock.cli.settings import Settings
 from penstock.client import Admin, BrokerDescription
-from penstock.client.cli import run
-from penstock.client.cli.nodes.health import without_controller
-from penstock.client.cli.settings import Settings
 from tests.client.conftest import ServedCluster
 from tests.client.network.test_refused import hasty
 from tests.commands import run_process

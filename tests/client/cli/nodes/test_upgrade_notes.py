@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from penstock.cli.nodes.upgrade_notes import beside_too_old, only_by_wildcard
 from penstock.client import Acl, BrokerDescription
 from penstock.client.admin.wildcards import wildcard_admits_all
-from penstock.client.cli.nodes.upgrade_notes import beside_too_old, only_by_wildcard
 
 pytestmark = pytest.mark.long
 

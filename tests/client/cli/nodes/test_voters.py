@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.nodes.cluster import _show, _show_voter_change
+from penstock.cli.settings import Format, Settings
 from penstock.client import BrokerDescription, PartitionDescription, VoterChange
-from penstock.client.cli.nodes.cluster import _show, _show_voter_change
-from penstock.client.cli.settings import Format, Settings
 
 pytestmark = pytest.mark.long
 

@@ -1,1 +1,1 @@
-"""Tests of client/cli/records."""
+"""Tests of cli/records."""

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from penstock.cli.records import consume
 from penstock.client.blocking import Admin, Producer
-from penstock.client.cli.records import consume
 from penstock.client.consumer.end_offsets import EndOffsetTracker
 from tests.commands import Commands, command_line
 
@@ -80,7 +80,7 @@ def test_a_group_fails_if_its_topic_is_deleted(penstock_broker, penstock_topic, 
 def test_an_unbuffered_output_that_takes_only_a_part_fails(penstock_broker, topic, penstock_topic, tmp_path, line):
     program = (
         "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (150, 150)); "
-        "runpy.run_module('penstock.client.cli', run_name='__main__')"
+        "runpy.run_module('penstock.cli', run_name='__main__')"
     )
     words = [
         "consume",

@@ -6,8 +6,8 @@ import io
 import pytest
 
 from penstock.client import Record
-from penstock.client.cli.records.formatters import CSV_COLUMNS, csv_formatter
-from penstock.client.cli.records.lines import BytesEncoding
+from penstock.client.text.formatters import CSV_COLUMNS, csv_formatter
+from penstock.client.text.lines import BytesEncoding
 
 pytestmark = pytest.mark.long
 

@@ -5,7 +5,7 @@ import math
 import pytest
 from google.type.date_pb2 import Date
 
-from penstock.client.cli.records.formatters import plain
+from penstock.client.text.formatters import plain
 
 pytestmark = pytest.mark.long
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from penstock.client import Record
-from penstock.client.cli.records.formatters import BytesEncoding, json_formatter, tsv_formatter, value_formatter
-from penstock.client.cli.records.lines import PropertyError
+from penstock.client.text.formatters import BytesEncoding, json_formatter, tsv_formatter, value_formatter
+from penstock.client.text.lines import PropertyError
 
 pytestmark = pytest.mark.long
 

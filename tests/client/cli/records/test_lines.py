@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.cli.records.lines import LineFormatError, LineParser, ParsedLine, PropertyError
+from penstock.client.text.lines import LineFormatError, LineParser, ParsedLine, PropertyError
 
 pytestmark = pytest.mark.long
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from penstock.cli import run
 from penstock.client import Record
-from penstock.client.cli import run
-from penstock.client.cli.records.lines import encode_json_line
+from penstock.client.text.lines import encode_json_line
 from tests.commands import run_command
 
 pytestmark = pytest.mark.long

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.client.cli.records.input.entries import InputProgress
-from penstock.client.cli.records.produce import DeliveryCounters, InputPosition, InputStoppedError, how_to_go_on
+from penstock.cli.records.produce import DeliveryCounters, InputPosition, InputStoppedError, how_to_go_on
+from penstock.client.text.entries import InputProgress
 
 pytestmark = pytest.mark.long
 

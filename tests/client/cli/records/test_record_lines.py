@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.client import Record
-from penstock.client.cli.records.lines import (
+from penstock.client.text.lines import (
     MAX_TIMESTAMP_MS,
     BytesEncoding,
     Export,

@@ -6,10 +6,10 @@ from typing import Any, cast
 
 import pytest
 
+from penstock.cli.records.produce import MAX_FAILURES, ConsoleProducer, ProduceDestination
 from penstock.client import Delivery, PenstockError
-from penstock.client.cli.records.input.entries import ENTRIES_A_BATCH, InputError, InputProgress, InputRecord
-from penstock.client.cli.records.produce import MAX_FAILURES, ConsoleProducer, ProduceDestination
 from penstock.client.tasks import TURNS
+from penstock.client.text.entries import ENTRIES_A_BATCH, InputError, InputProgress, InputRecord
 from penstock.protocol.reasons import Reason
 
 pytestmark = pytest.mark.long
@@ -47,7 +47,7 @@ class Refusing:
 
 @pytest.fixture(autouse=True)
 def _producer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.produce.Producer", Refusing)
+    monkeypatch.setattr("penstock.cli.records.produce.Producer", Refusing)
 
 
 def _sending(entries: Iterator[InputRecord | None], size: int | None = None) -> ConsoleProducer:
@@ -74,7 +74,7 @@ class Counting(Refusing):
 
 
 def test_grpc_is_heard_while_a_large_file_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.produce.Producer", Counting)
+    monkeypatch.setattr("penstock.cli.records.produce.Producer", Counting)
     assert _sending(InputRecord(line, None, b"yes") for line in range(10 * ENTRIES_A_BATCH)).run() is None
     assert Counting.runs >= 10 * TURNS
 

@@ -1,1 +1,1 @@
-"""Tests of client/cli/tools."""
+"""Tests of cli/tools."""

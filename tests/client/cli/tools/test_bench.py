@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
+from penstock.cli import run
+from penstock.cli.bench.runner import BenchmarkRunner
+from penstock.cli.tools import bench as bench_command
 from penstock.client import Admin, PenstockError
-from penstock.client.bench.runner import BenchmarkRunner
-from penstock.client.cli import run
-from penstock.client.cli.tools import bench as bench_command
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports

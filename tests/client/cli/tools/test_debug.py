@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli import run
-from penstock.client.cli.tools import debug
-from penstock.client.cli.tools.metrics_page import may_get_token
-from penstock.client.cli.tools.redaction import without_secrets
+from penstock.cli import run
+from penstock.cli.tools import debug
+from penstock.cli.tools.metrics_page import may_get_token
+from penstock.cli.tools.redaction import without_secrets
 from penstock.protocol.address import host_of
 from tests.client.conftest import ServedCluster
 from tests.refusing import REFUSING

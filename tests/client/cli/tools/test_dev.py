@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli import settings
-from penstock.client.cli.tools import dev
+from penstock.cli import settings
+from penstock.cli.tools import dev
 from penstock.client.local import ports as local_ports
 from penstock.client.local.cluster import DevCluster, DevClusterError, remove
 from penstock.client.local.plan import make_plan

@@ -1,1 +1,1 @@
-"""Tests of client/cli/topics."""
+"""Tests of cli/topics."""

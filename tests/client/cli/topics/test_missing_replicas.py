@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.topics.topic import MissingReplicas, missing_replicas
 from penstock.client import BrokerDescription, PartitionDescription, UnavailableError
-from penstock.client.cli.topics.topic import MissingReplicas, missing_replicas
 from penstock.protocol.reasons import Reason
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from penstock.client.cli.common.times import parse_time
+from penstock.cli.common.times import parse_time
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

@@ -12,8 +12,8 @@ from benchmarks.peers.kafka import config, jars
 from benchmarks.peers.kafka.brokers import Brokers
 from benchmarks.system import UnavailableError
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.kafka import open_kafka_source
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.kafka import open_kafka_source
 from tests.client.mirror.reading import PATIENCE_S
 from tests.names import new_name
 from tests.waiting import until

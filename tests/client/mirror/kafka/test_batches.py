@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.mirror.check.records import records_of
-from penstock.client.mirror.kafka import batches as module
-from penstock.client.mirror.kafka.batches import AbortedTransaction, committed_batches
-from penstock.client.mirror.source import NO_EPOCH, SourceFaultKind
+from penstock.mirror.check.records import records_of
+from penstock.mirror.kafka import batches as module
+from penstock.mirror.kafka.batches import AbortedTransaction, committed_batches
+from penstock.mirror.source import NO_EPOCH, SourceFaultKind
 from penstock.node.requests.validation import admit_restored
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.kafka_batch import HEADER_BYTES, HIDDEN, kafka_prefix

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from penstock.client.mirror.source import SourceFaultKind
+from penstock.mirror.source import SourceFaultKind
 from tests.client.mirror.kafka.real import Client, described, eventually, kafka_cluster, opened
 from tests.client.mirror.reading import MIB, answer, at, inspected, read_to, values_of
 

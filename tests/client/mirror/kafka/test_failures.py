@@ -11,11 +11,11 @@ import pytest
 from penstock.client import TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
-from penstock.client.mirror.kafka import connection, messages, reader
-from penstock.client.mirror.kafka.cluster import Cluster
-from penstock.client.mirror.source import SourceCluster, SourceFaultKind
-from penstock.client.mirror.topics import stop_of_topic
+from penstock.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
+from penstock.mirror.kafka import connection, messages, reader
+from penstock.mirror.kafka.cluster import Cluster
+from penstock.mirror.source import SourceCluster, SourceFaultKind
+from penstock.mirror.topics import stop_of_topic
 from penstock.protocol.mirror_setting import MirrorOrigin
 from tests.certificates import Authority
 from tests.client.mirror.kafka.real import Client, described, opened, refusal

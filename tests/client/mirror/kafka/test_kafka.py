@@ -14,9 +14,9 @@ from confluent_kafka import admin as api
 
 from benchmarks.peers.kafka import jars
 from penstock.client.admin.access import Acl
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka.login import Login
-from penstock.client.mirror.source import SourceFaultKind
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.kafka.login import Login
+from penstock.mirror.source import SourceFaultKind
 from penstock.node.requests.validation import admit_restored
 from penstock.protocol.payload import times_of
 from tests.certificates import Authority

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.cli.mirror.clusters import open_source
-from penstock.client.cli.mirror.source_options import SourceOptions
-from penstock.client.mirror.kafka import lost_epochs, messages
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.source import SourceFaultKind
-from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
+from penstock.cli.mirror.clusters import open_source
+from penstock.cli.mirror.source_options import SourceOptions
 from penstock.client.tasks import end_tasks
+from penstock.mirror.kafka import lost_epochs, messages
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.source import SourceFaultKind
+from penstock.mirror.target import MirrorTarget
+from penstock.mirror.topics import TopicSelection
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.client.mirror.kafka.real import described, eventually, opened

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.mirror.kafka.metadata import ClusterMetadata, PartitionLeader, TopicMetadata, merged, metadata_of
+from penstock.mirror.kafka.metadata import ClusterMetadata, PartitionLeader, TopicMetadata, merged, metadata_of
 from penstock.protocol.address import Address
 
 pytestmark = pytest.mark.long

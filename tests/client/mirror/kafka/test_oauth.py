@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.kafka.oauth import TokenSource
-from penstock.client.mirror.kafka.settings import read_settings
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.kafka.oauth import TokenSource
+from penstock.mirror.kafka.settings import read_settings
 from tests.client.mirror.kafka.servers import identity_provider
 
 pytestmark = pytest.mark.long

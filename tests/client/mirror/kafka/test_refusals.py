@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka import connection, messages, reader, topics
-from penstock.client.mirror.kafka.login import Login
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.kafka import connection, messages, reader, topics
+from penstock.mirror.kafka.login import Login
 from tests.client.mirror.kafka.real import described, eventually, opened
 from tests.client.mirror.reading import MIB, at, values_of
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.mirror.kafka.inventory import with_remote
+from penstock.mirror.kafka.inventory import with_remote
 
 pytestmark = pytest.mark.long
 

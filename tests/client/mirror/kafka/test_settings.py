@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from benchmarks.peers.kafka.jars import java
 from benchmarks.system import UnavailableError
-from penstock.client.mirror import kafka
-from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka.properties import parse_jaas, parse_properties
-from penstock.client.mirror.kafka.settings import Password, read_settings
+from penstock.mirror import kafka
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.kafka.properties import parse_jaas, parse_properties
+from penstock.mirror.kafka.settings import Password, read_settings
 from penstock.protocol.address import Address
 from tests.certificates import Authority
 

@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka import TopicPartition as Offset
 
 from penstock.client import TopicPartition
-from penstock.client.mirror.errors import SourceUnavailableError
-from penstock.client.mirror.source import SourceBounds, SourceFaultKind, SourceGroup, SourceOffset
+from penstock.mirror.errors import SourceUnavailableError
+from penstock.mirror.source import SourceBounds, SourceFaultKind, SourceGroup, SourceOffset
 from penstock.protocol.batch import NO_PRODUCER, read
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.payload import check_payload, record_batch_of

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.client.mirror.kafka import topic_config
-from penstock.client.mirror.kafka.topic_config import KafkaSetting, converted_config
-from penstock.node.listeners.kafka.admin import topic_settings as port
+from penstock.mirror.kafka import topic_config
+from penstock.mirror.kafka.topic_config import KafkaSetting, converted_config
+from penstock.node.kafka.admin import topic_settings as port
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_DURATION_MS
 from penstock.raft.metadata import topic_config as node

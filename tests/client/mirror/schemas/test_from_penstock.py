@@ -5,9 +5,9 @@ import itertools
 
 import pytest
 
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.schemas import PenstockSchemaCopier, contents, release_schemas
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.schemas import PenstockSchemaCopier, contents, release_schemas
 from penstock.node.schemas import exporting, importing
 from penstock.node.services.admin import schema_service
 from penstock.protocol.errors import PenstockError

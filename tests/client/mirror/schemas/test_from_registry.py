@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 import trustme
 
-from penstock.client.mirror.errors import MirrorError, SchemaConflictError, SourceUnavailableError
-from penstock.client.mirror.schemas import RegistrySchemaCopier, RegistrySettings, registry_http, release_schemas
-from penstock.client.mirror.schemas.from_registry import AWAITED_S
+from penstock.mirror.errors import MirrorError, SchemaConflictError, SourceUnavailableError
+from penstock.mirror.schemas import RegistrySchemaCopier, RegistrySettings, registry_http, release_schemas
+from penstock.mirror.schemas.from_registry import AWAITED_S
 from penstock.v1 import schema_service_pb2 as pb
 from tests.client.mirror.schemas.foreign_registry import DIALECTS, ForeignRegistry
 from tests.client.mirror.schemas.registries import Registry, fixed, user_of

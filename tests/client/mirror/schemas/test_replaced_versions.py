@@ -4,9 +4,9 @@ from contextlib import aclosing
 
 import pytest
 
-from penstock.client.mirror.errors import MirrorError, SchemaConflictError
-from penstock.client.mirror.schemas import PenstockSchemaCopier, RegistrySettings, release_schemas
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.mirror.errors import MirrorError, SchemaConflictError
+from penstock.mirror.schemas import PenstockSchemaCopier, RegistrySettings, release_schemas
 from penstock.raft.metadata import apply_schemas
 from penstock.raft.metadata.command import MIRROR_LEVEL, level_of
 from penstock.raft.metadata.records import decode_image, encode_image

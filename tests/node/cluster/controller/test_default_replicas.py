@@ -7,7 +7,7 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.node.cluster.controller.default_replicas import before_moves, next_command
 from penstock.node.cluster.controller.topics import plan_alter, plan_create
-from penstock.node.listeners.kafka.admin.topic_settings import change
+from penstock.node.kafka.admin.topic_settings import change
 from penstock.node.services.health.problems import problems
 from penstock.raft.metadata.topic_rules import with_replication_factor
 from penstock.v1 import topic_service_pb2 as v1

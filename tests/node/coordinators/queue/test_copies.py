@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from penstock.client.backup.plans.queue_plan import PAGE_JOBS, pages_of
-from penstock.client.mirror.queues import copy_pages, cut_short, first_jobs, first_page, held_back
+from penstock.backup.plans.queue_plan import PAGE_JOBS, pages_of
 from penstock.client.records import TopicPartition
+from penstock.mirror.queues import copy_pages, cut_short, first_jobs, first_page, held_back
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.operations import copy_state
 from penstock.node.coordinators.queue.queue import Queue

@@ -1,6 +1,6 @@
 """The positions of Live pass only records that were read, or that a gap names."""
 
-from penstock.node.listeners.console.records.following import Follower
+from penstock.node.console.records.following import Follower
 from penstock.v1.consumer_service_pb2 import FoundOffset
 
 

@@ -10,10 +10,10 @@ import pytest
 from penstock.client.schemas.codec import head_of
 from penstock.internal.v1 import console_records_pb2 as pb
 from penstock.internal.v1 import data_pb2
-from penstock.node.listeners.console.records.typed import partitions_of
-from penstock.node.listeners.console.records.worker.main import answer
-from penstock.node.listeners.console.records.worker.scan import SHOWN_VALUE_BYTES, scan
-from penstock.node.listeners.console.records.worker.schemas import TaskSchemas
+from penstock.node.console.records.typed import partitions_of
+from penstock.node.console.records.worker.main import answer
+from penstock.node.console.records.worker.scan import SHOWN_VALUE_BYTES, scan
+from penstock.node.console.records.worker.schemas import TaskSchemas
 from penstock.node.partitions.transactions import EMPTY_PAYLOAD
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.columns import MIN_MERGED_RECORDS

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from penstock.internal.v1.figures_pb2 import GetFiguresResponse
-from penstock.node.listeners.console.nodes import LogSizes, link_failure
+from penstock.node.console.nodes import LogSizes, link_failure
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 

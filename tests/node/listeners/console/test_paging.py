@@ -5,7 +5,7 @@ import random
 import pytest
 
 from penstock.internal.v1 import console_records_pb2 as pb
-from penstock.node.listeners.console.records.paging import MAX_PAGE_BYTES, Order, Scanned
+from penstock.node.console.records.paging import MAX_PAGE_BYTES, Order, Scanned
 
 pytestmark = pytest.mark.long
 

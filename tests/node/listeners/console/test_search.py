@@ -6,10 +6,10 @@ import pytest
 
 from penstock.internal.v1 import console_records_pb2 as pb
 from penstock.internal.v1 import data_pb2
-from penstock.node.listeners.console.records import search
-from penstock.node.listeners.console.records.paging import Order
-from penstock.node.listeners.console.records.worker.scan import scan
-from penstock.node.listeners.console.records.worker.schemas import TaskSchemas
+from penstock.node.console.records import search
+from penstock.node.console.records.paging import Order
+from penstock.node.console.records.worker.scan import scan
+from penstock.node.console.records.worker.schemas import TaskSchemas
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

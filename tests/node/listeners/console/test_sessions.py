@@ -2,8 +2,8 @@
 
 import pytest
 
+from penstock.node.console.sessions import IDLE_MS, LONGEST_MS, MAX_SESSIONS, MAX_USER_SESSIONS, LoginSessions
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.node.listeners.console.sessions import IDLE_MS, LONGEST_MS, MAX_SESSIONS, MAX_USER_SESSIONS, LoginSessions
 
 pytestmark = pytest.mark.long
 

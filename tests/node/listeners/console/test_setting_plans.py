@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from penstock.client.admin.topic_config import config_message, config_of
-from penstock.node.listeners.console.setting_plans import SHOWN, plan, shown_settings
+from penstock.node.console.setting_plans import SHOWN, plan, shown_settings
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata import topic_config
 from penstock.raft.metadata.image import PartitionInfo, TopicInfo

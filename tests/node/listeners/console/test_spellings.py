@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from penstock.client.cli.records.input.encoding import InputEncoder
+from penstock.client.text.encoding import InputEncoder
 from penstock.internal.v1 import console_records_pb2 as pb
-from penstock.node.listeners.console.records.worker.schemas import TaskSchemas
+from penstock.node.console.records.worker.schemas import TaskSchemas
 from penstock.v1.schema_service_pb2 import SCHEMA_TYPE_AVRO, SCHEMA_TYPE_JSON
 
 

@@ -4,8 +4,8 @@ import functools
 import importlib
 import types
 
-from penstock.node.listeners.kafka.schemas import generate, layouts
-from penstock.node.listeners.kafka.wire import MessageCodec
+from penstock.node.kafka.schemas import generate, layouts
+from penstock.node.kafka.wire import MessageCodec
 
 SCHEMAS = layouts.committed()
 MESSAGES = sorted(SCHEMAS)
@@ -23,5 +23,5 @@ def both_ways(name: str) -> MessageCodec:
 def committed(name: str) -> MessageCodec:
     """The layouts that the node uses."""
     module = generate.snake(name.removesuffix("Request").removesuffix("Response"))
-    found = importlib.import_module(f"penstock.node.listeners.kafka.messages.{module}")
+    found = importlib.import_module(f"penstock.node.kafka.messages.{module}")
     return getattr(found, generate.snake(name).upper())

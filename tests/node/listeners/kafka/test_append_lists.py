@@ -12,16 +12,16 @@ import pytest
 from benchmarks.requests.wired_nodes import locator_of
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
-from penstock.node.listeners.kafka import append_lists
-from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
-from penstock.node.listeners.kafka.append_lists import CROWD, MAX_BATCH_BYTES, AppendLists
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from penstock.node.listeners.kafka.records import produce
-from penstock.node.listeners.kafka.records.produce import _DelayedProduce
-from penstock.node.listeners.kafka.server.connection import KafkaConnection
-from penstock.node.listeners.kafka.server.listener_state import KafkaListenerState
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.kafka import append_lists
+from penstock.node.kafka.api import HandlerDependencies, HandlerState
+from penstock.node.kafka.append_lists import CROWD, MAX_BATCH_BYTES, AppendLists
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.kafka.records import produce
+from penstock.node.kafka.records.produce import _DelayedProduce
+from penstock.node.kafka.server.connection import KafkaConnection
+from penstock.node.kafka.server.listener_state import KafkaListenerState
+from penstock.node.kafka.wire import WriteBuffer
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.process.clock import wall_ms
 from penstock.node.settings.config import NodeLimits

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.listeners.kafka.differences import DIFFERENCES, Kind
+from penstock.node.kafka.differences import DIFFERENCES, Kind
 
 pytestmark = pytest.mark.long
 
@@ -23,7 +23,7 @@ def test_a_refusal_that_counts_on_a_retry_names_its_code_and_says_what_the_clien
 
 
 def test_each_file_that_refuses_late_requests_is_in_the_table() -> None:
-    sources = (ROOT / "node" / "listeners" / "kafka").rglob("*.py")
+    sources = (ROOT / "node" / "kafka").rglob("*.py")
     refusing = {str(file.relative_to(ROOT)) for file in sources if REFUSES_AS_LATE.search(file.read_text())}
     assert refusing
     assert refusing <= {file for row in DIFFERENCES for file in row.files}

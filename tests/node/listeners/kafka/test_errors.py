@@ -3,8 +3,8 @@
 import pytest
 from kio.schema.errors import ErrorCode
 
-from penstock.node.listeners.kafka.errors import CODES
-from penstock.node.listeners.kafka.errors import ErrorCode as Code
+from penstock.node.kafka.errors import CODES
+from penstock.node.kafka.errors import ErrorCode as Code
 from penstock.protocol.reasons import Outcome, Reason
 
 pytestmark = pytest.mark.long

@@ -13,63 +13,63 @@ import pytest
 
 from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.coordinators.transaction.owners import NO_OWNERS
-from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.errors import EXPECTED_CODES, LIMITS, ErrorCode
-from penstock.node.listeners.kafka.groups import find_coordinator
-from penstock.node.listeners.kafka.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from penstock.node.listeners.kafka.messages.add_partitions_to_txn import (
+from penstock.node.kafka.api import ConnectionState, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.errors import EXPECTED_CODES, LIMITS, ErrorCode
+from penstock.node.kafka.groups import find_coordinator
+from penstock.node.kafka.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from penstock.node.kafka.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
-from penstock.node.listeners.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from penstock.node.listeners.kafka.messages.find_coordinator import FindCoordinatorRequest
-from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
-from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
-from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from penstock.node.listeners.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from penstock.node.listeners.kafka.messages.list_offsets import (
+from penstock.node.kafka.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from penstock.node.kafka.messages.end_txn import EndTxnRequest
+from penstock.node.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from penstock.node.kafka.messages.find_coordinator import FindCoordinatorRequest
+from penstock.node.kafka.messages.heartbeat import HeartbeatRequest
+from penstock.node.kafka.messages.init_producer_id import InitProducerIdRequest
+from penstock.node.kafka.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from penstock.node.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from penstock.node.kafka.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from penstock.node.listeners.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
-from penstock.node.listeners.kafka.messages.offset_commit import (
+from penstock.node.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
+from penstock.node.kafka.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.messages.offset_fetch import (
+from penstock.node.kafka.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
 )
-from penstock.node.listeners.kafka.messages.offset_for_leader_epoch import (
+from penstock.node.kafka.messages.offset_for_leader_epoch import (
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
-from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from penstock.node.listeners.kafka.messages.share_acknowledge import (
+from penstock.node.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.kafka.messages.share_acknowledge import (
     AcknowledgePartition,
     AcknowledgeTopic,
     ShareAcknowledgeRequest,
 )
-from penstock.node.listeners.kafka.messages.share_fetch import FetchPartition as SharedPartition
-from penstock.node.listeners.kafka.messages.share_fetch import FetchTopic as SharedTopic
-from penstock.node.listeners.kafka.messages.share_fetch import ShareFetchRequest
-from penstock.node.listeners.kafka.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
-from penstock.node.listeners.kafka.messages.txn_offset_commit import (
+from penstock.node.kafka.messages.share_fetch import FetchPartition as SharedPartition
+from penstock.node.kafka.messages.share_fetch import FetchTopic as SharedTopic
+from penstock.node.kafka.messages.share_fetch import ShareFetchRequest
+from penstock.node.kafka.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from penstock.node.kafka.messages.sync_group import SyncGroupRequest
+from penstock.node.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.metadata import response
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.kafka.metadata import response
+from penstock.node.kafka.server.versions import APIS
 from penstock.node.process.counters import UNKNOWN_RACK, NodeCounters
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError

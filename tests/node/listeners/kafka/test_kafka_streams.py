@@ -2,11 +2,11 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.kafka_streams import is_streams
-from penstock.node.listeners.kafka.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
-from penstock.node.listeners.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.kafka_streams import is_streams
+from penstock.node.kafka.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from penstock.node.kafka.messages.end_txn import EndTxnRequest
+from penstock.node.kafka.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka

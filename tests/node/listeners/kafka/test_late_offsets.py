@@ -7,24 +7,24 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from penstock.node.listeners.kafka import transactions
-from penstock.node.listeners.kafka.api import ConnectionState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.reconciliation import generation_of
-from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
-from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
-from penstock.node.listeners.kafka.messages.offset_commit import (
+from penstock.node.kafka import transactions
+from penstock.node.kafka.api import ConnectionState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.groups.reconciliation import generation_of
+from penstock.node.kafka.messages.end_txn import EndTxnRequest
+from penstock.node.kafka.messages.init_producer_id import InitProducerIdRequest
+from penstock.node.kafka.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.messages.txn_offset_commit import (
+from penstock.node.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.kafka.server.versions import APIS
 from tests.simulation.transactions import new_world
 from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.kafka_client import GENERATION, MEMBER

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.node.listeners.kafka import late_requests
-from penstock.node.listeners.kafka.late_requests import CoordinatorCall, LateRequestFence
+from penstock.node.kafka import late_requests
+from penstock.node.kafka.late_requests import CoordinatorCall, LateRequestFence
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 

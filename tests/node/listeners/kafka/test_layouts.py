@@ -5,7 +5,7 @@ import zipfile
 
 import pytest
 
-from penstock.node.listeners.kafka.schemas import extract, layouts
+from penstock.node.kafka.schemas import extract, layouts
 
 pytestmark = pytest.mark.long
 

@@ -10,9 +10,9 @@ from kio.schema.index import schema_name_map
 from kio.serial import entity_reader, entity_writer
 from kio.static.constants import EntityType
 
-from penstock.node.listeners.kafka.schemas import generate
-from penstock.node.listeners.kafka.schemas.layouts import FieldSpec, MessageSpec
-from penstock.node.listeners.kafka.wire import KafkaDecodeError, WriteBuffer
+from penstock.node.kafka.schemas import generate
+from penstock.node.kafka.schemas.layouts import FieldSpec, MessageSpec
+from penstock.node.kafka.wire import KafkaDecodeError, WriteBuffer
 from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
 
 pytestmark = pytest.mark.long

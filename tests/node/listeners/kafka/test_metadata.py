@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from benchmarks.metadata.metadata_steps import kafka_context, large_image
-from penstock.node.listeners.kafka import metadata
-from penstock.node.listeners.kafka.admin.cluster import describe_cluster
-from penstock.node.listeners.kafka.api import DisconnectError, RequestContext
-from penstock.node.listeners.kafka.listener_view import ListenerView
-from penstock.node.listeners.kafka.messages.describe_cluster import DescribeClusterRequest
-from penstock.node.listeners.kafka.messages.metadata import METADATA_RESPONSE, MetadataRequest, MetadataRequestTopic
+from penstock.node.kafka import metadata
+from penstock.node.kafka.admin.cluster import describe_cluster
+from penstock.node.kafka.api import DisconnectError, RequestContext
+from penstock.node.kafka.listener_view import ListenerView
+from penstock.node.kafka.messages.describe_cluster import DescribeClusterRequest
+from penstock.node.kafka.messages.metadata import METADATA_RESPONSE, MetadataRequest, MetadataRequestTopic
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
 from tests.raft.metadata.generated_images import images

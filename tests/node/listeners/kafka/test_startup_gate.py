@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from penstock.node.listeners.kafka.api import DisconnectError, HandlerState
-from penstock.node.listeners.kafka.startup_gate import OTHERS_S, SERVE_S, STARTING_S, startup_gate, wait_for_startup
+from penstock.node.kafka.api import DisconnectError, HandlerState
+from penstock.node.kafka.startup_gate import OTHERS_S, SERVE_S, STARTING_S, startup_gate, wait_for_startup
 from penstock.node.process.clock import loop_s
 from penstock.raft.metadata.image import Address, MetadataImage, NodeInfo
 from penstock.raft.metadata.view import MetadataCache
@@ -88,7 +88,7 @@ async def test_clients_wait_a_moment_only_for_a_node_that_stays_away() -> None:
 
 
 async def test_clients_of_a_node_that_cannot_serve_look_for_another_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.node.listeners.kafka.startup_gate.SERVE_S", 0.0)
+    monkeypatch.setattr("penstock.node.kafka.startup_gate.SERVE_S", 0.0)
     with pytest.raises(DisconnectError):
         await wait_for_startup(Node(cluster()).services)
 

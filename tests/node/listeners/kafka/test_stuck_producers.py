@@ -6,14 +6,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from penstock.node.listeners.kafka import stuck_producers
-from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.find_coordinator import GROUP, TRANSACTION
-from penstock.node.listeners.kafka.messages.find_coordinator import FindCoordinatorRequest
-from penstock.node.listeners.kafka.server.versions import APIS
-from penstock.node.listeners.kafka.stuck_producers import PAUSE_S, STUCK_S, is_stuck, offsets_added, transaction_ends
+from penstock.node.kafka import stuck_producers
+from penstock.node.kafka.api import ConnectionState, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.groups.find_coordinator import GROUP, TRANSACTION
+from penstock.node.kafka.messages.find_coordinator import FindCoordinatorRequest
+from penstock.node.kafka.server.versions import APIS
+from penstock.node.kafka.stuck_producers import PAUSE_S, STUCK_S, is_stuck, offsets_added, transaction_ends
 from penstock.raft.metadata.image import (
     OFFSETS_TOPIC,
     TRANSACTIONS_TOPIC,

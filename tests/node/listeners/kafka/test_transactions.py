@@ -6,18 +6,18 @@ from typing import Any
 
 import pytest
 
-from penstock.node.listeners.kafka import transactions
-from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.messages.add_partitions_to_txn import (
+from penstock.node.kafka import transactions
+from penstock.node.kafka.api import ConnectionState, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from penstock.node.listeners.kafka.messages.api_versions import ApiVersionsRequest
-from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
-from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
-from penstock.node.listeners.kafka.server.versions import api_versions
+from penstock.node.kafka.messages.api_versions import ApiVersionsRequest
+from penstock.node.kafka.messages.end_txn import EndTxnRequest
+from penstock.node.kafka.messages.init_producer_id import InitProducerIdRequest
+from penstock.node.kafka.server.versions import api_versions
 from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.settings.config import NodeLimits

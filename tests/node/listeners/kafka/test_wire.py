@@ -4,9 +4,9 @@ import tracemalloc
 
 import pytest
 
-from penstock.node.listeners.kafka import wire
-from penstock.node.listeners.kafka.messages.delete_topics import DELETE_TOPICS_REQUEST
-from penstock.node.listeners.kafka.messages.list_offsets import LIST_OFFSETS_REQUEST
+from penstock.node.kafka import wire
+from penstock.node.kafka.messages.delete_topics import DELETE_TOPICS_REQUEST
+from penstock.node.kafka.messages.list_offsets import LIST_OFFSETS_REQUEST
 
 pytestmark = pytest.mark.long
 

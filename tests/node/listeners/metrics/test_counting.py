@@ -6,18 +6,18 @@ from typing import Any
 import grpc
 import pytest
 
-from penstock.node.listeners.kafka.messages.list_groups import ListedGroup, ListGroupsResponse
-from penstock.node.listeners.kafka.messages.metadata import (
+from penstock.node.kafka.messages.list_groups import ListedGroup, ListGroupsResponse
+from penstock.node.kafka.messages.metadata import (
     MetadataResponse,
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from penstock.node.listeners.kafka.messages.produce import (
+from penstock.node.kafka.messages.produce import (
     PartitionProduceResponse,
     ProduceResponse,
     TopicProduceResponse,
 )
-from penstock.node.listeners.kafka.server.counting import errors_of
+from penstock.node.kafka.server.counting import errors_of
 from penstock.node.listeners.metrics.families import ClusterMetrics, ClusterMetricsSource
 from penstock.node.listeners.metrics.partition_counts import PartitionChangeCounter, problem_counts
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter

@@ -14,8 +14,8 @@ import pytest
 from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.listeners.kafka.api import HandlerState
-from penstock.node.listeners.kafka.server.listener import KafkaListener
+from penstock.node.kafka.api import HandlerState
+from penstock.node.kafka.server.listener import KafkaListener
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.process.counters import NodeCounters

@@ -3,9 +3,9 @@
 from typing import Any, NamedTuple
 from unittest import mock
 
-from penstock.node.listeners.kafka.records.fetch import _DelayedFetch
-from penstock.node.listeners.kafka.records.fetch_redirects import RecentRedirects
-from penstock.node.listeners.kafka.records.fetch_session import FetchSession
+from penstock.node.kafka.records.fetch import _DelayedFetch
+from penstock.node.kafka.records.fetch_redirects import RecentRedirects
+from penstock.node.kafka.records.fetch_session import FetchSession
 from penstock.node.partitions.follower_reads import FollowerReader
 from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore

@@ -11,10 +11,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.listeners.kafka.api import ConnectionState, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
-from penstock.node.listeners.kafka.records import fetch
+from penstock.node.kafka.api import ConnectionState, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from penstock.node.kafka.records import fetch
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.partitions.batch_formats import BatchConversionCache
 from penstock.node.partitions.replication.events import LeaderAndIsr

@@ -3,10 +3,10 @@
 import asyncio
 from unittest import mock
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.listener_view import ListenerView
-from penstock.node.listeners.kafka.records import fetch, fetch_redirects
-from penstock.node.listeners.kafka.records.fetch_redirects import RecentRedirects
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.listener_view import ListenerView
+from penstock.node.kafka.records import fetch, fetch_redirects
+from penstock.node.kafka.records.fetch_redirects import RecentRedirects
 from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.reasons import Reason

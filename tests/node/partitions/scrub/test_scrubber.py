@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from penstock import _system, client
-from penstock.client.cli.nodes.health import advice_lines
+from penstock.cli.nodes.health import advice_lines
 from penstock.node.cluster.vitals.conditions import HOUR_MS, of_damage, of_wear
 from penstock.node.partitions.repair.repairer import Damage, RepairCounts
 from penstock.node.partitions.scrub import findings, scrubber

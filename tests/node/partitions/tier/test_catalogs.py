@@ -8,17 +8,17 @@ from types import SimpleNamespace
 import pytest
 
 from penstock import _system
-from penstock.client.backup.errors import ArchivedObjectError, BackupError
-from penstock.client.backup.formats import backup_format
-from penstock.client.backup.formats.tier_format import spare_of
-from penstock.client.backup.locations import index_tree
-from penstock.client.backup.plans import pack_plan
-from penstock.client.backup.plans.backup_plan import DAY_MS
-from penstock.client.backup.plans.restore_plan import logs_of, targets
-from penstock.client.backup.restore.backup_reader import BackupReader
-from penstock.client.backup.restore.verify_job import VerifyJob
-from penstock.client.backup.tiers import catalog_writer, segment_writer
-from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.backup.errors import ArchivedObjectError, BackupError
+from penstock.backup.formats import backup_format
+from penstock.backup.formats.tier_format import spare_of
+from penstock.backup.locations import index_tree
+from penstock.backup.plans import pack_plan
+from penstock.backup.plans.backup_plan import DAY_MS
+from penstock.backup.plans.restore_plan import logs_of, targets
+from penstock.backup.restore.backup_reader import BackupReader
+from penstock.backup.restore.verify_job import VerifyJob
+from penstock.backup.tiers import catalog_writer, segment_writer
+from penstock.backup.tiers.tier_recovery import save_later_records
 from penstock.node.partitions import AppendRequest
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings

@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats import backup_format
-from penstock.client.backup.formats.backup_format import METADATA, BackupSegment, PartitionBackup, name_of
-from penstock.client.backup.formats.tier_format import spare_of
-from penstock.client.backup.locations.repository import NOTICE
-from penstock.client.backup.plans import pack_plan
-from penstock.client.backup.tiers import inspection
-from penstock.client.backup.tiers.carried_logs import carried
-from penstock.client.backup.tiers.tier_job import attach_restored
+from penstock.backup.errors import BackupError
+from penstock.backup.formats import backup_format
+from penstock.backup.formats.backup_format import METADATA, BackupSegment, PartitionBackup, name_of
+from penstock.backup.formats.tier_format import spare_of
+from penstock.backup.locations.repository import NOTICE
+from penstock.backup.plans import pack_plan
+from penstock.backup.tiers import inspection
+from penstock.backup.tiers.carried_logs import carried
+from penstock.backup.tiers.tier_job import attach_restored
 from tests.node.partitions.tier.test_pruning import values_of_a_new_leader
 from tests.node.partitions.tier.test_rules import WAITS
 from tests.node.partitions.tier.world import KEY, LOG, PLACE, World, refuse, saved, with_index

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.client.backup.formats import tier_format
-from penstock.client.backup.formats.tier_format import TierObjectName
-from penstock.client.backup.plans.backup_plan import DAY_MS
+from penstock.backup.formats import tier_format
+from penstock.backup.formats.tier_format import TierObjectName
+from penstock.backup.plans.backup_plan import DAY_MS
 from penstock.node.partitions.tier import cache, manager
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

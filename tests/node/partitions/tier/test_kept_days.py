@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.client.backup.create.prune_job import KeptBackups, prune
-from penstock.client.backup.plans import backup_plan
+from penstock.backup.create.prune_job import KeptBackups, prune
+from penstock.backup.plans import backup_plan
 from tests.node.partitions.tier.world import World
 
 pytestmark = pytest.mark.long

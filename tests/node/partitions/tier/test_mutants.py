@@ -4,16 +4,16 @@ import inspect
 
 import pytest
 
-from penstock.client.backup.create.prune_job import PruneJob
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats import tier_format
-from penstock.client.backup.locations.index_tree import IndexReader
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import backup_plan
-from penstock.client.backup.tiers.inspection import TierInspection
-from penstock.client.backup.tiers.segment_writer import SegmentWriter
-from penstock.client.backup.tiers.tier_job import TierWriter
-from penstock.client.backup.tiers.tier_location import TierLocation
+from penstock.backup.create.prune_job import PruneJob
+from penstock.backup.errors import BackupError
+from penstock.backup.formats import tier_format
+from penstock.backup.locations.index_tree import IndexReader
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import backup_plan
+from penstock.backup.tiers.inspection import TierInspection
+from penstock.backup.tiers.segment_writer import SegmentWriter
+from penstock.backup.tiers.tier_job import TierWriter
+from penstock.backup.tiers.tier_location import TierLocation
 from penstock.node.partitions import Partition
 from penstock.node.partitions.tier import manager, partition_tier
 from penstock.node.partitions.tier.cache import TierCache, _Pool

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from penstock.client.backup.create.prune_job import KeptBackups, prune
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.tier_format import TierObjectName, spare_of
-from penstock.client.backup.locations import tier_listing
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import pack_plan
+from penstock.backup.create.prune_job import KeptBackups, prune
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.tier_format import TierObjectName, spare_of
+from penstock.backup.locations import tier_listing
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import pack_plan
 from tests.node.partitions.tier.test_rules import attach_entries
 from tests.node.partitions.tier.world import REFUSALS, World, refuse, saved, with_index
 

@@ -4,12 +4,12 @@ from collections import Counter
 
 import pytest
 
-from penstock.client.backup.create import prune_job
-from penstock.client.backup.create.manifest_pruner import ManifestPruner
-from penstock.client.backup.create.prune_job import KeptBackups, prune_part
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats.tier_format import INDEX_SUFFIX, TierObjectName, spare_of
-from penstock.client.backup.plans.backup_plan import DAY_MS
+from penstock.backup.create import prune_job
+from penstock.backup.create.manifest_pruner import ManifestPruner
+from penstock.backup.create.prune_job import KeptBackups, prune_part
+from penstock.backup.errors import BackupError
+from penstock.backup.formats.tier_format import INDEX_SUFFIX, TierObjectName, spare_of
+from penstock.backup.plans.backup_plan import DAY_MS
 from tests.node.partitions.tier.world import LOG, World
 
 pytestmark = pytest.mark.long

@@ -6,11 +6,11 @@ from unittest import mock
 
 import pytest
 
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans.restore_plan import logs_of, targets
-from penstock.client.backup.restore.backup_reader import BackupReader
-from penstock.client.backup.restore.verify_job import VerifyJob
+from penstock.backup.errors import BackupError
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans.restore_plan import logs_of, targets
+from penstock.backup.restore.backup_reader import BackupReader
+from penstock.backup.restore.verify_job import VerifyJob
 from tests.client.backup.restore.test_restoring import MemoryCluster, restored
 from tests.client.backup.world import cut_of
 from tests.node.partitions.tier.test_catalogs import aged, in_small, read_backup, run_with  # noqa: F401  a fixture

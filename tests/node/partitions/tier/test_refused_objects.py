@@ -9,17 +9,17 @@ from unittest import mock
 
 import pytest
 
-from penstock.client.backup.create.position_saver import PositionSaver
-from penstock.client.backup.errors import BackupError, DamagedObjectError, DiskReadError
-from penstock.client.backup.formats import backup_format
-from penstock.client.backup.formats.backup_format import METADATA, QueueBackup, name_of
-from penstock.client.backup.formats.tier_format import spare_of
-from penstock.client.backup.plans.queue_plan import LOG_START
-from penstock.client.backup.plans.restore_plan import logs_of, targets
-from penstock.client.backup.restore.backup_reader import BackupReader
-from penstock.client.backup.restore.verify_job import VerifyJob
-from penstock.client.backup.tiers.carried_logs import NOTHING, carried
-from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.backup.create.position_saver import PositionSaver
+from penstock.backup.errors import BackupError, DamagedObjectError, DiskReadError
+from penstock.backup.formats import backup_format
+from penstock.backup.formats.backup_format import METADATA, QueueBackup, name_of
+from penstock.backup.formats.tier_format import spare_of
+from penstock.backup.plans.queue_plan import LOG_START
+from penstock.backup.plans.restore_plan import logs_of, targets
+from penstock.backup.restore.backup_reader import BackupReader
+from penstock.backup.restore.verify_job import VerifyJob
+from penstock.backup.tiers.carried_logs import NOTHING, carried
+from penstock.backup.tiers.tier_recovery import save_later_records
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.queue_service_pb2 import QueueStatePage

@@ -10,17 +10,17 @@ from unittest import mock
 
 import pytest
 
-from penstock.client.backup.calls.cluster import LogChangedError
-from penstock.client.backup.errors import BackupError
-from penstock.client.backup.formats import tier_format
-from penstock.client.backup.formats.backup_format import name_of
-from penstock.client.backup.formats.tier_catalog import IndexRow, encode_indexes
-from penstock.client.backup.formats.tier_format import TierObjectName
-from penstock.client.backup.locations.folder_store import FolderObjectStore
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import backup_plan
-from penstock.client.backup.tiers import inspection
-from penstock.client.backup.tiers.tier_recovery import save_later_records
+from penstock.backup.calls.cluster import LogChangedError
+from penstock.backup.errors import BackupError
+from penstock.backup.formats import tier_format
+from penstock.backup.formats.backup_format import name_of
+from penstock.backup.formats.tier_catalog import IndexRow, encode_indexes
+from penstock.backup.formats.tier_format import TierObjectName
+from penstock.backup.locations.folder_store import FolderObjectStore
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import backup_plan
+from penstock.backup.tiers import inspection
+from penstock.backup.tiers.tier_recovery import save_later_records
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
 from penstock.node.partitions import PartitionReadRequest
@@ -675,7 +675,7 @@ async def test_a_load_that_fails_unexpectedly_is_reported_and_tried_again(tmp_pa
 
     (tmp_path / "object").write_bytes(b"block")
     monkeypatch.setattr("penstock.node.partitions.tier.cache.RETRY_S", 0)
-    monkeypatch.setattr("penstock.client.backup.locations.folder_store.RANGE_READERS", 1)
+    monkeypatch.setattr("penstock.backup.locations.folder_store.RANGE_READERS", 1)
     cache = TierCache(FolderObjectStore(tmp_path), 1_000)
     with monkeypatch.context() as broken:
         if fails != "parser":

@@ -4,13 +4,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.client.backup.calls.cluster import LogChangedError
-from penstock.client.backup.create.log_saver import LogSaver, PartitionRange
-from penstock.client.backup.errors import UnsavedLogError
-from penstock.client.backup.formats.backup_format import METADATA, BackupManifest, TopicBackup, name_at, name_of
-from penstock.client.backup.formats.log_end import LogEnd
-from penstock.client.backup.plans import backup_plan
-from penstock.client.backup.restore.backup_reader import BackupReader
+from penstock.backup.calls.cluster import LogChangedError
+from penstock.backup.create.log_saver import LogSaver, PartitionRange
+from penstock.backup.errors import UnsavedLogError
+from penstock.backup.formats.backup_format import METADATA, BackupManifest, TopicBackup, name_at, name_of
+from penstock.backup.formats.log_end import LogEnd
+from penstock.backup.plans import backup_plan
+from penstock.backup.restore.backup_reader import BackupReader
 from penstock.node.partitions import AppendRequest
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.v1.common_pb2 import ACKS_ALL

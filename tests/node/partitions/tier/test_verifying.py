@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.backup.tiers import inspection
+from penstock.backup.tiers import inspection
 from tests.node.partitions.tier.world import World
 
 pytestmark = pytest.mark.long

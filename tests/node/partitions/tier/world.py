@@ -4,12 +4,11 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
-from penstock.client import TopicPartition
-from penstock.client.backup.calls.cluster import LogChangedError
-from penstock.client.backup.create.backup_job import BackupJob
-from penstock.client.backup.create.prune_job import KeptBackups, prune
-from penstock.client.backup.errors import ArchivedObjectError, BackupError, DiskReadError
-from penstock.client.backup.formats.backup_format import (
+from penstock.backup.calls.cluster import LogChangedError
+from penstock.backup.create.backup_job import BackupJob
+from penstock.backup.create.prune_job import KeptBackups, prune
+from penstock.backup.errors import ArchivedObjectError, BackupError, DiskReadError
+from penstock.backup.formats.backup_format import (
     METADATA,
     BackupManifest,
     BackupSegmentBuilder,
@@ -20,14 +19,15 @@ from penstock.client.backup.formats.backup_format import (
     name_of,
     path_of,
 )
-from penstock.client.backup.formats.log_end import LogId
-from penstock.client.backup.formats.tier_format import TierObjectName, with_table
-from penstock.client.backup.locations.index_tree import IndexReader
-from penstock.client.backup.locations.repository import BackupRepository
-from penstock.client.backup.plans import pack_plan
-from penstock.client.backup.plans.backup_plan import ResumePosition
-from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.tiers.tier_job import TierWriter
+from penstock.backup.formats.log_end import LogId
+from penstock.backup.formats.tier_format import TierObjectName, with_table
+from penstock.backup.locations.index_tree import IndexReader
+from penstock.backup.locations.repository import BackupRepository
+from penstock.backup.plans import pack_plan
+from penstock.backup.plans.backup_plan import ResumePosition
+from penstock.backup.rate_limiter import ByteRateLimiter
+from penstock.backup.tiers.tier_job import TierWriter
+from penstock.client import TopicPartition
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.node.partitions import PartitionReadRequest

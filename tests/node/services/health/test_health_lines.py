@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from penstock.cli.nodes.health import advice_lines
 from penstock.client import HealthProblem
-from penstock.client.cli.nodes.health import advice_lines
 from penstock.node.cluster.vitals import conditions
 from penstock.node.process.counters import NodeCounters
 from penstock.node.services.health import cluster_health

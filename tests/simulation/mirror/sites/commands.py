@@ -2,14 +2,14 @@
 
 import asyncio
 
-from penstock.client.backup.calls.cluster import BackupAdmin
-from penstock.client.mirror.check import CheckVerdict, check_partitions, pairs_of
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.penstock_source import PenstockSource
-from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
-from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
-from penstock.client.mirror.target import MirrorTarget
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.mirror.check import CheckVerdict, check_partitions, pairs_of
+from penstock.mirror.errors import MirrorError, SourceUnavailableError
+from penstock.mirror.failover import ForcedPromotionJob
+from penstock.mirror.penstock_source import PenstockSource
+from penstock.mirror.promotion import PromotionJob, PromotionOptions
+from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.target import MirrorTarget
 from tests.simulation.cluster.copying import COPIES, SOURCE
 from tests.simulation.mirror.programs import PATIENCE_MS, QUIET_MS, TIMEOUT_MS
 from tests.simulation.mirror.sites.programs import Program

@@ -4,9 +4,9 @@ from itertools import chain
 
 import pytest
 
-from penstock.client.cli.records.input.by_line import entries, lines, lines_with_ends, separated
-from penstock.client.cli.records.input.entries import InputError, InputProgress, InputRecord, batches
-from penstock.client.cli.records.lines import LineParser
+from penstock.cli.records.input.by_line import entries, lines, lines_with_ends, separated
+from penstock.client.text.entries import InputError, InputProgress, InputRecord, batches
+from penstock.client.text.lines import LineParser
 
 pytestmark = pytest.mark.long
 
@@ -45,7 +45,7 @@ def test_another_delimiter(size: int) -> None:
 
 
 def test_a_line_that_is_too_long_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.input.by_line.MAX_ENTRY_BYTES", 10)
+    monkeypatch.setattr("penstock.cli.records.input.by_line.MAX_ENTRY_BYTES", 10)
     arriving = lines([b"a\nb\n", b"c" * 6, b"c" * 6])
     assert next(arriving) == [b"a", b"b"]
     with pytest.raises(InputError, match="line 3 is longer than 10 bytes"):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.client.cli.records.input.entries import ColumnError, ColumnMapping, InputRecord
+from penstock.client.text.entries import ColumnError, ColumnMapping, InputRecord
 
 pytestmark = pytest.mark.long
 

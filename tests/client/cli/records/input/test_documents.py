@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from penstock.client.cli.records.input.entries import ColumnMapping, InputError, InputRecord, batches
-from penstock.client.cli.records.input.json_objects import entries
+from penstock.cli.records.input.json_objects import entries
+from penstock.client.text.entries import ColumnMapping, InputError, InputRecord, batches
 
 pytestmark = pytest.mark.long
 
@@ -74,16 +74,16 @@ def test_a_long_array_needs_little_memory() -> None:
 
 
 def test_long_values_over_many_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.input.json_objects.LONG", 10)
+    monkeypatch.setattr("penstock.cli.records.input.json_objects.LONG", 10)
     text = '["' + "a" * 1000 + '",{"b":"' + "c" * 500 + '"}]'
     assert [len(entry.value or b"") for entry in _read(text, size=7)] == [1002, 508]
-    monkeypatch.setattr("penstock.client.cli.records.input.json_objects.MAX_ENTRY_BYTES", 300)
+    monkeypatch.setattr("penstock.cli.records.input.json_objects.MAX_ENTRY_BYTES", 300)
     with pytest.raises(InputError, match="line 1 begins a value of more than 300 bytes"):
         _read(text, size=7)
 
 
 def test_a_long_object_is_there_as_soon_as_it_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.input.json_objects.LONG", 10)
+    monkeypatch.setattr("penstock.cli.records.input.json_objects.LONG", 10)
 
     def arriving() -> Iterator[bytes]:
         yield b'{"a":"' + b"a" * 100

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli.records.input.entries import ColumnMapping, InputError, InputProgress
-from penstock.client.cli.records.input.source import InputFormat, InputSource
-from penstock.client.cli.records.input.text import as_utf8
-from penstock.client.cli.records.lines import LineParser
+from penstock.cli.records.input.source import InputFormat, InputSource
+from penstock.cli.records.input.text import as_utf8
+from penstock.client.text.entries import ColumnMapping, InputError, InputProgress
+from penstock.client.text.lines import LineParser
 
 pytestmark = pytest.mark.long
 

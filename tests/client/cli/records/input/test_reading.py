@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client.cli.records.input.entries import InputError, InputProgress
-from penstock.client.cli.records.input.files import chunks_of, size_of, whole
-from penstock.client.cli.records.input.source import ahead
+from penstock.cli.records.input.files import chunks_of, size_of, whole
+from penstock.cli.records.input.source import ahead
+from penstock.client.text.entries import InputError, InputProgress
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +44,7 @@ def test_files_and_pipes(tmp_path: Path) -> None:
 def test_a_pipe_that_does_not_block_is_read_to_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
     reader, writer = os.pipe()
     os.set_blocking(reader, False)
-    monkeypatch.setattr("penstock.client.cli.records.input.files.STDIN", reader)
+    monkeypatch.setattr("penstock.cli.records.input.files.STDIN", reader)
     later = threading.Timer(0.1, lambda: (os.write(writer, b"late"), os.close(writer)))
     later.start()
     assert list(chunks_of(None, InputProgress())) == [b"late"]
@@ -53,7 +53,7 @@ def test_a_pipe_that_does_not_block_is_read_to_its_end(monkeypatch: pytest.Monke
 
 
 def test_a_file_above_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.input.files.MAX_ENTRY_BYTES", 3)
+    monkeypatch.setattr("penstock.cli.records.input.files.MAX_ENTRY_BYTES", 3)
     (tmp_path / "a").write_bytes(b"1234")
     with pytest.raises(InputError, match="a is larger than 3 bytes"):
         list(whole([tmp_path / "a"], None, InputProgress()))

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from penstock.client.cli.records.input.by_line import lines_with_ends
-from penstock.client.cli.records.input.csv_rows import entries
-from penstock.client.cli.records.input.entries import ColumnMapping, InputError, InputProgress, InputRecord, batches
+from penstock.cli.records.input.by_line import lines_with_ends
+from penstock.cli.records.input.csv_rows import entries
+from penstock.client.text.entries import ColumnMapping, InputError, InputProgress, InputRecord, batches
 
 pytestmark = pytest.mark.long
 
@@ -107,6 +107,6 @@ def test_a_wrong_row_is_named(text: str, told: str) -> None:
 
 
 def test_a_lost_quote_does_not_take_the_rest_of_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.client.cli.records.input.csv_rows.MAX_CELL_CHARACTERS", 100)
+    monkeypatch.setattr("penstock.cli.records.input.csv_rows.MAX_CELL_CHARACTERS", 100)
     with pytest.raises(InputError, match="line 2 begins a cell in quotes that does not end"):
         _read('customer\n"ada\n' + "bob\n" * 100)

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from penstock.client.cli.records.input.entries import InputError
-from penstock.client.cli.records.input.text import as_utf8, check_encoding
+from penstock.cli.records.input.text import as_utf8, check_encoding
+from penstock.client.text.entries import InputError
 
 pytestmark = pytest.mark.long
 

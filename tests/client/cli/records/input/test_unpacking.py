@@ -7,8 +7,8 @@ import lzma
 import cramjam
 import pytest
 
-from penstock.client.cli.records.input.entries import InputError, InputProgress
-from penstock.client.cli.records.input.files import CHUNK_BYTES, unpacked
+from penstock.cli.records.input.files import CHUNK_BYTES, unpacked
+from penstock.client.text.entries import InputError, InputProgress
 
 pytestmark = pytest.mark.long
 

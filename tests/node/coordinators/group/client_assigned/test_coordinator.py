@@ -17,7 +17,7 @@ from penstock.node.coordinators.group.client_assigned.core import (
 )
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.offsets.records import OffsetCommitRecord, OffsetCommitValue
-from penstock.node.listeners.kafka.groups.consumer_protocol import write_subscription
+from penstock.node.kafka.groups.consumer_protocol import write_subscription
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
 from penstock.node.services.coordination.group_service import reset_offsets

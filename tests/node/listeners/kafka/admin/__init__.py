@@ -1,1 +1,1 @@
-"""Tests of node/listeners/kafka/admin."""
+"""Tests of node/kafka/admin."""

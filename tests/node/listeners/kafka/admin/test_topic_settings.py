@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.node.listeners.kafka.admin.configs import DEFAULT, OF_NODE, OF_TOPIC, shown, shown_of_node
-from penstock.node.listeners.kafka.admin.topic_settings import (
+from penstock.node.kafka.admin.configs import DEFAULT, OF_NODE, OF_TOPIC, shown, shown_of_node
+from penstock.node.kafka.admin.topic_settings import (
     MAX_LONG,
     RULES,
     SETTINGS,
@@ -17,11 +17,11 @@ from penstock.node.listeners.kafka.admin.topic_settings import (
     with_item,
     without_item,
 )
-from penstock.node.listeners.kafka.admin.topics import create_topics
-from penstock.node.listeners.kafka.api import ConnectionState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.messages.create_topics import (
+from penstock.node.kafka.admin.topics import create_topics
+from penstock.node.kafka.api import ConnectionState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreateTopicsRequest,

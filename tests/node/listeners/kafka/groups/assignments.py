@@ -1,7 +1,7 @@
 """Reads an assignment as a consumer of Kafka does. A node only writes them."""
 
-from penstock.node.listeners.kafka.groups.consumer_protocol import _VERSION, _version
-from penstock.node.listeners.kafka.messages.consumer_protocol_assignment import CONSUMER_PROTOCOL_ASSIGNMENT
+from penstock.node.kafka.groups.consumer_protocol import _VERSION, _version
+from penstock.node.kafka.messages.consumer_protocol_assignment import CONSUMER_PROTOCOL_ASSIGNMENT
 
 
 def read_assignment(data: bytes) -> dict[str, list[int]]:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from penstock.node.coordinators.group.membership.join_request import MembershipRequest
-from penstock.node.listeners.kafka.groups.reconciliation import HeartbeatResult
+from penstock.node.kafka.groups.reconciliation import HeartbeatResult
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 

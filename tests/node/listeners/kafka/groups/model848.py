@@ -18,8 +18,8 @@ from functools import cache
 from typing import NamedTuple
 from unittest import mock
 
-from penstock.node.listeners.kafka.groups import reconciliation
-from penstock.node.listeners.kafka.groups.reconciliation import (
+from penstock.node.kafka.groups import reconciliation
+from penstock.node.kafka.groups.reconciliation import (
     ConsumerMember,
     MemberAssignmentView,
     MemberHeartbeat,

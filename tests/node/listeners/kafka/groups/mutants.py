@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
-from penstock.node.listeners.kafka.groups import reconciliation
-from penstock.node.listeners.kafka.groups.reconciliation import (
+from penstock.node.kafka.connection_order import StaleConnectionFence
+from penstock.node.kafka.groups import reconciliation
+from penstock.node.kafka.groups.reconciliation import (
     ClassicMember,
     ConsumerMember,
     HeartbeatResult,

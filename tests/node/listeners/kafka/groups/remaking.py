@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from unittest import mock
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.listeners.kafka.groups import reconciliation
-from penstock.node.listeners.kafka.groups.reconciliation import MemberJoinRequest, generation_of
+from penstock.node.kafka.groups import reconciliation
+from penstock.node.kafka.groups.reconciliation import MemberJoinRequest, generation_of
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.metadata import create
 from tests.node.coordinators.group.membership.world import CoordinatorTerm

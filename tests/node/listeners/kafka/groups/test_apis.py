@@ -9,49 +9,49 @@ import pytest
 
 from penstock.node.coordinators.group.client_assigned.core import SavedClassicGroup, SavedClassicMember
 from penstock.node.coordinators.group.client_assigned.shell import ClientAssignedGroupManager
-from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.errors import GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode
-from penstock.node.listeners.kafka.groups.classic_apis import (
+from penstock.node.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.errors import GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode
+from penstock.node.kafka.groups.classic_apis import (
     NO_GENERATION,
     heartbeat,
     join_group,
     leave_group,
     sync_group,
 )
-from penstock.node.listeners.kafka.groups.consumer_apis import consumer_group_heartbeat
-from penstock.node.listeners.kafka.groups.consumer_protocol import MAX_METADATA_BYTES, write_subscription
-from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
-from penstock.node.listeners.kafka.groups.offset_apis import offset_commit, offset_delete, offset_fetch
-from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
+from penstock.node.kafka.groups.consumer_apis import consumer_group_heartbeat
+from penstock.node.kafka.groups.consumer_protocol import MAX_METADATA_BYTES, write_subscription
+from penstock.node.kafka.groups.members import KafkaGroupMembers
+from penstock.node.kafka.groups.offset_apis import offset_commit, offset_delete, offset_fetch
+from penstock.node.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
-from penstock.node.listeners.kafka.messages.join_group import (
+from penstock.node.kafka.messages.heartbeat import HeartbeatRequest
+from penstock.node.kafka.messages.join_group import (
     JoinGroupRequest,
     JoinGroupRequestProtocol,
     JoinGroupResponse,
 )
-from penstock.node.listeners.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from penstock.node.listeners.kafka.messages.offset_commit import (
+from penstock.node.kafka.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from penstock.node.kafka.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.messages.offset_delete import (
+from penstock.node.kafka.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from penstock.node.listeners.kafka.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
-from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
-from penstock.node.listeners.kafka.messages.txn_offset_commit import (
+from penstock.node.kafka.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from penstock.node.kafka.messages.sync_group import SyncGroupRequest
+from penstock.node.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.transactions import txn_offset_commit
+from penstock.node.kafka.transactions import txn_offset_commit
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason

@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.assignor_choice import SERVER_ONLY, Assigner, assigner_for
-from penstock.node.listeners.kafka.groups.classic_apis import CHOICE_MS, heartbeat, join_group, sync_group
-from penstock.node.listeners.kafka.groups.consumer_protocol import write_subscription
-from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
-from penstock.node.listeners.kafka.messages.join_group import JoinGroupRequestProtocol
-from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.groups.assignor_choice import SERVER_ONLY, Assigner, assigner_for
+from penstock.node.kafka.groups.classic_apis import CHOICE_MS, heartbeat, join_group, sync_group
+from penstock.node.kafka.groups.consumer_protocol import write_subscription
+from penstock.node.kafka.messages.heartbeat import HeartbeatRequest
+from penstock.node.kafka.messages.join_group import JoinGroupRequestProtocol
+from penstock.node.kafka.messages.sync_group import SyncGroupRequest
 from tests.node.coordinators.group.membership.metadata import GROUP
 from tests.node.coordinators.group.membership.stand import Stand
 from tests.node.listeners.kafka.groups.assignments import read_assignment

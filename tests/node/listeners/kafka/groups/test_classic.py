@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.groups.reconciliation import (
+from penstock.node.kafka.groups.reconciliation import (
     HOLD_MS,
     ClassicMember,
     MemberAssignmentView,

@@ -2,12 +2,12 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.groups.consumer_protocol import (
+from penstock.node.kafka.groups.consumer_protocol import (
     read_subscription,
     write_assignment,
     write_subscription,
 )
-from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from penstock.node.kafka.wire import KafkaDecodeError
 from tests.node.listeners.kafka.groups.assignments import read_assignment
 
 pytestmark = pytest.mark.long

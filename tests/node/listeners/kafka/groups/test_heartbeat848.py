@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.listeners.kafka.api import DisconnectError
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.classic_apis import join_group
-from penstock.node.listeners.kafka.groups.consumer_apis import consumer_group_heartbeat
-from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
-from penstock.node.listeners.kafka.groups.offset_apis import offset_commit
-from penstock.node.listeners.kafka.groups.reconciliation import (
+from penstock.node.kafka.api import DisconnectError
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.groups.classic_apis import join_group
+from penstock.node.kafka.groups.consumer_apis import consumer_group_heartbeat
+from penstock.node.kafka.groups.members import KafkaGroupMembers
+from penstock.node.kafka.groups.offset_apis import offset_commit
+from penstock.node.kafka.groups.reconciliation import (
     BUSY_INTERVAL_MS,
     IDLE_INTERVAL_MS,
     PATIENCE,
@@ -21,11 +21,11 @@ from penstock.node.listeners.kafka.groups.reconciliation import (
     MemberHeartbeat,
     generation_of,
 )
-from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
+from penstock.node.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from penstock.node.listeners.kafka.messages.offset_commit import (
+from penstock.node.kafka.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,

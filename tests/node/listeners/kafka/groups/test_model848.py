@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka.groups import reconciliation
-from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
+from penstock.node.kafka.groups import reconciliation
+from penstock.node.kafka.groups.reconciliation import ConsumerMember
 from tests.node.listeners.kafka.groups.model848 import FranzGo, Java, Librdkafka, search
 from tests.violation import Violation
 

@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka.groups.reconciliation import ClassicMember, MemberAssignmentView
+from penstock.node.kafka.groups.reconciliation import ClassicMember, MemberAssignmentView
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
 from tests.violation import Violation
 

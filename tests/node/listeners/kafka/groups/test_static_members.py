@@ -7,18 +7,18 @@ import pytest
 
 from penstock.node.coordinators.group.client_assigned.core import FIRST_JOIN_MS
 from penstock.node.coordinators.group.client_assigned.shell import ClientAssignedGroupManager
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.classic_apis import heartbeat, join_group, sync_group
-from penstock.node.listeners.kafka.groups.consumer_apis import consumer_group_heartbeat
-from penstock.node.listeners.kafka.groups.consumer_protocol import write_assignment, write_subscription
-from penstock.node.listeners.kafka.groups.offset_apis import offset_commit
-from penstock.node.listeners.kafka.messages.heartbeat import HeartbeatRequest
-from penstock.node.listeners.kafka.messages.offset_commit import (
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.groups.classic_apis import heartbeat, join_group, sync_group
+from penstock.node.kafka.groups.consumer_apis import consumer_group_heartbeat
+from penstock.node.kafka.groups.consumer_protocol import write_assignment, write_subscription
+from penstock.node.kafka.groups.offset_apis import offset_commit
+from penstock.node.kafka.messages.heartbeat import HeartbeatRequest
+from penstock.node.kafka.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from penstock.node.kafka.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from penstock.protocol.limits import ABSENT_PREDECESSOR_MS
 from penstock.v1 import group_service_pb2 as pb
 from tests.node.coordinators.group.membership.metadata import GROUP
@@ -36,7 +36,7 @@ STATIC = JOIN._replace(group_instance_id="i", session_timeout_ms=300_000)
 
 @pytest.fixture(autouse=True)
 def _short_retries(monkeypatch):
-    monkeypatch.setattr("penstock.node.listeners.kafka.groups.members.RETRY_S", 0.001)
+    monkeypatch.setattr("penstock.node.kafka.groups.members.RETRY_S", 0.001)
 
 
 def connect(stand, number):

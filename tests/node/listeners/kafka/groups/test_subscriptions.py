@@ -3,7 +3,7 @@
 import pytest
 
 from penstock.node.coordinators.group.membership.subscription import MemberSubscription, SubscribableTopics
-from penstock.node.listeners.kafka.groups.consumer_protocol import kafka_subscription
+from penstock.node.kafka.groups.consumer_protocol import kafka_subscription
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 

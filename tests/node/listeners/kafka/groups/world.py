@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.membership.outputs import EndMemberStream, Outputs
-from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
-from penstock.node.listeners.kafka.groups.reconciliation import (
+from penstock.node.kafka.connection_order import StaleConnectionFence
+from penstock.node.kafka.groups.reconciliation import (
     ClassicMember,
     ConsumerMember,
     MemberAssignmentView,

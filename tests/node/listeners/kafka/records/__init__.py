@@ -1,1 +1,1 @@
-"""Tests of node/listeners/kafka/records."""
+"""Tests of node/kafka/records."""

@@ -5,7 +5,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from penstock.node.listeners.kafka.records.sequences import (
+from penstock.node.kafka.records.sequences import (
     BatchArrival,
     DuplicateBatchError,
     ProducerPartition,

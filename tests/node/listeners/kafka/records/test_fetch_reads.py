@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.kafka.errors import ErrorCode
 from penstock.node.partitions import PartitionReadRequest
 from penstock.storage import LogBatch
 from tests.node.partitions.followers.pair import Pair, pair_with

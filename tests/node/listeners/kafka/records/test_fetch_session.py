@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.messages.fetch import (
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.messages.fetch import (
     EpochEndOffset,
     FetchPartition,
     FetchRequest,
@@ -11,7 +11,7 @@ from penstock.node.listeners.kafka.messages.fetch import (
     ForgottenTopic,
     PartitionData,
 )
-from penstock.node.listeners.kafka.records.fetch_session import FetchPartitionKey, FetchSession, asked, forgotten
+from penstock.node.kafka.records.fetch_session import FetchPartitionKey, FetchSession, asked, forgotten
 
 pytestmark = pytest.mark.long
 

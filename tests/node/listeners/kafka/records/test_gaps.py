@@ -5,9 +5,9 @@ from unittest import mock
 
 import pytest
 
-from penstock.node.listeners.kafka.messages.fetch import FetchRequest
-from penstock.node.listeners.kafka.records import fetch
-from penstock.node.listeners.kafka.shared_limits import SharedLimits
+from penstock.node.kafka.messages.fetch import FetchRequest
+from penstock.node.kafka.records import fetch
+from penstock.node.kafka.shared_limits import SharedLimits
 from penstock.node.partitions import PartitionReadRequest
 from penstock.node.partitions.batch_formats import BatchConversionCache
 from penstock.node.partitions.transactions import visible

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.records import produce
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.records import produce
 from penstock.node.process.clock import wall_ms
 from penstock.protocol import kafka_survey
 from penstock.protocol.batch import BatchHeader

@@ -4,7 +4,7 @@ from typing import NoReturn
 
 import pytest
 
-from penstock.node.listeners.kafka.records.sequences import (
+from penstock.node.kafka.records.sequences import (
     BatchArrival,
     ProducerPartition,
     RefusedBatchTracker,
@@ -136,7 +136,7 @@ def test_a_batch_says_whose_it_is() -> None:
 
 
 def test_the_producers_that_are_remembered_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("penstock.node.listeners.kafka.records.sequences.REMEMBERED", 2)
+    monkeypatch.setattr("penstock.node.kafka.records.sequences.REMEMBERED", 2)
     stand = Stand()
     for producer_id in (1, 2, 3):
         assert stand.send(5, producer_id) is Reason.UNKNOWN_PRODUCER

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.api import DisconnectError
-from penstock.node.listeners.kafka.records.refused_lookups import MOST_PARTITIONS, PERIOD_S, RefusedLookups
+from penstock.node.kafka.api import DisconnectError
+from penstock.node.kafka.records.refused_lookups import MOST_PARTITIONS, PERIOD_S, RefusedLookups
 
 
 @pytest.mark.parametrize("partitions", [1, 10 * MOST_PARTITIONS])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.records.sampling import BELIEVED_PER_READ, FIRST_BYTES, BatchSampler
+from penstock.node.kafka.records.sampling import BELIEVED_PER_READ, FIRST_BYTES, BatchSampler
 
 pytestmark = pytest.mark.long
 

@@ -1,1 +1,1 @@
-"""Tests of node/listeners/kafka/server."""
+"""Tests of node/kafka/server."""

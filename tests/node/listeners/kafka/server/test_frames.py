@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from penstock.node.listeners.kafka.server.frames import (
+from penstock.node.kafka.server.frames import (
     FIRST_PIECE_BYTES,
     MAX_FRAME_BYTES,
     MAX_OTHER_BYTES,
@@ -14,7 +14,7 @@ from penstock.node.listeners.kafka.server.frames import (
     client_id_of,
     header_of,
 )
-from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from penstock.node.kafka.wire import KafkaDecodeError
 
 pytestmark = pytest.mark.long
 

@@ -8,16 +8,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.node.listeners.kafka.api import DisconnectError, EncodedResponse
-from penstock.node.listeners.kafka.messages.fetch import PartitionData
-from penstock.node.listeners.kafka.records import fetch
-from penstock.node.listeners.kafka.server import connection, frames, listener
-from penstock.node.listeners.kafka.server.backpressure import STALLED_S
-from penstock.node.listeners.kafka.server.connection import STRANGER_REQUESTS
-from penstock.node.listeners.kafka.server.listener_state import BASE_ITEMS
-from penstock.node.listeners.kafka.server.reading import ARRIVAL_S
-from penstock.node.listeners.kafka.server.versions import APIS
-from penstock.node.listeners.kafka.shared_limits import LIGHT_ITEMS
+from penstock.node.kafka.api import DisconnectError, EncodedResponse
+from penstock.node.kafka.messages.fetch import PartitionData
+from penstock.node.kafka.records import fetch
+from penstock.node.kafka.server import connection, frames, listener
+from penstock.node.kafka.server.backpressure import STALLED_S
+from penstock.node.kafka.server.connection import STRANGER_REQUESTS
+from penstock.node.kafka.server.listener_state import BASE_ITEMS
+from penstock.node.kafka.server.reading import ARRIVAL_S
+from penstock.node.kafka.server.versions import APIS
+from penstock.node.kafka.shared_limits import LIGHT_ITEMS
 from penstock.node.network import budget
 from penstock.node.process.counters import UNKNOWN_RACK
 from tests.floods.test_kafka import login, produce
@@ -176,7 +176,7 @@ def talkative(server: Server, monkeypatch) -> Server:
 
 
 async def test_unread_responses_have_a_sum(talkative, monkeypatch):
-    monkeypatch.setattr("penstock.node.listeners.kafka.server.responses.MAX_RESPONSES_BYTES", 48 << 20)
+    monkeypatch.setattr("penstock.node.kafka.server.responses.MAX_RESPONSES_BYTES", 48 << 20)
     responses = talkative.shared.limits.responses
     async with sent(talkative, request(12, "a")) as first:
         await spin_until(lambda: responses.used)

@@ -11,11 +11,11 @@ from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
-from penstock.node.listeners.kafka.authorization import open_permissions
-from penstock.node.listeners.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
-from penstock.node.listeners.kafka.messages.sasl_handshake import SaslHandshakeRequest
-from penstock.node.listeners.kafka.server import authentication
+from penstock.node.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
+from penstock.node.kafka.authorization import open_permissions
+from penstock.node.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
+from penstock.node.kafka.messages.sasl_handshake import SaslHandshakeRequest
+from penstock.node.kafka.server import authentication
 from penstock.node.process.clock import corrected_by, machine_ms, monotonic_ms
 from penstock.node.settings.access import AccessSettings
 from penstock.raft.metadata.access import NO_ACCESS_TABLE

@@ -2,8 +2,8 @@
 
 import pytest
 
-from penstock.node.listeners.kafka.shares import membership as module
-from penstock.node.listeners.kafka.shares.membership import SESSION_TIMEOUT_MS, ShareGroups, ShareHeartbeat
+from penstock.node.kafka.shares import membership as module
+from penstock.node.kafka.shares.membership import SESSION_TIMEOUT_MS, ShareGroups, ShareHeartbeat
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 

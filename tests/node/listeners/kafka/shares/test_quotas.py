@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.node.listeners.kafka import throttling
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.kafka import throttling
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.server.versions import APIS
 from penstock.protocol.reasons import Reason
 from tests.node.listeners.kafka.test_expected_codes import Refusing
 

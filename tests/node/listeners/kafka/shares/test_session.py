@@ -3,9 +3,9 @@
 import pytest
 
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, Job
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.shares import session as module
-from penstock.node.listeners.kafka.shares.session import (
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.shares import session as module
+from penstock.node.kafka.shares.session import (
     CLOSES,
     EVICTABLE_MS,
     IDLE_MS,

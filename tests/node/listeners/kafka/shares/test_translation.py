@@ -15,10 +15,10 @@ from penstock.node.coordinators.queue.messages import (
     Settlement,
     WorkerResponse,
 )
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.shares.acknowledgements import actions_of, refusals_of
-from penstock.node.listeners.kafka.shares.batches import acquired_ranges, record_batches
-from penstock.node.listeners.kafka.shares.settings import (
+from penstock.node.kafka.errors import ErrorCode
+from penstock.node.kafka.shares.acknowledgements import actions_of, refusals_of
+from penstock.node.kafka.shares.batches import acquired_ranges, record_batches
+from penstock.node.kafka.shares.settings import (
     DELIVERIES,
     ISOLATION,
     LEASE,

@@ -1,0 +1,1 @@
+"""The work of `penstock topic copy`: reading one topic in order, and writing another in transactions."""

@@ -1,1 +1,0 @@
-"""`penstock topic copy`, and the rules for every topic that is made from another: replicas, retention and denials."""

@@ -1,0 +1,34 @@
+"""A Kafka cluster as the source of a mirror.
+
+This package uses kafka-python for the messages and SCRAM, but not for connections. kafka-python has only one per
+broker, on which a waiting Fetch would block all other requests. It also does not check which cluster is behind an
+address, and it logs the bytes of passwords.
+"""
+
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from penstock._extras import install_command
+from penstock.mirror.errors import MirrorError
+from penstock.mirror.kafka.properties_file import PropertiesFile
+
+if TYPE_CHECKING:
+    from penstock.mirror.kafka.source import KafkaSource
+
+
+async def open_kafka_source(
+    bootstrap: str, properties: Path | PropertiesFile | None, *, unverified: bool = False
+) -> "KafkaSource":
+    """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError if a retry would not help.
+
+    `bootstrap` has addresses separated by commas; if it is empty, the file's are used. `properties` is the file that
+    Kafka's tools take with --command-config. `unverified` accepts Kafka before 3.1. Divergence (rule 61 of
+    docs/internals/replication-rules.md) is then detected only as far as the source reports topic ids and leader epochs.
+    """
+    if find_spec("kafka") is None or find_spec("cryptography") is None:
+        raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")
+    from penstock.mirror.kafka.settings import read_settings  # noqa: PLC0415  it needs the extra
+    from penstock.mirror.kafka.source import KafkaSource  # noqa: PLC0415  it needs the extra
+
+    return await KafkaSource.open(read_settings(bootstrap, properties), unverified=unverified)
