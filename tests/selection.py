@@ -27,7 +27,7 @@ CHOICES = ("quick", "first", "long", "nightly", "properties", "subject", "all_ti
 WHOLE_COLLECTION = pytest.StashKey[dict[str, str]]()
 """The mark that decides the tier of every test that there is, if this run has imported all files."""
 WITH_PROCESSES = (
-    "access/", "benchmarks/", "chaos/", "client/cli/", "client/mirror/kafka/", "cluster/", "console/", "deploy/",
+    "access/", "benchmarks/", "chaos/", "cli/", "mirror/kafka/", "cluster/", "console/", "deploy/",
     "docs/", "floods/", "kafka/", "released/", "schemas/", "suites/", "systems/",
 )  # fmt: skip
 """Folders whose tests often start nodes or other programs. No test there is in the first tier for lack of a mark."""

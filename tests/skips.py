@@ -32,7 +32,7 @@ IS_ROOT = os.geteuid() == 0
 NEEDS_ROOT = "only root can mount a file system, or load a loop device"
 LISTED = (
     Skip("client/test_uwsgi.py", "pip install uwsgi", "uWSGI has no wheel, and takes a minute to compile"),
-    Skip("client/backup/locations/test_folder_owner.py", "needs root", "only root can give files away", not IS_ROOT),
+    Skip("backup/locations/test_folder_owner.py", "needs root", "only root can give files away", not IS_ROOT),
     Skip("console/test_record_pages.py", "LibreOffice is not installed", "it takes 400 MB, for one nightly test"),
     Skip("deploy/test_container.py", "systemd-analyze is not installed", "it needs a system with systemd"),
     Skip("deploy/test_packaging.py", "two versions of Python", "a runner has only one Python"),

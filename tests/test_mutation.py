@@ -17,18 +17,13 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
+from tests.backup.simulated import test_backup_hazards, test_restored_records
 from tests.chaos import broken_members, broken_node
 from tests.chaos.broken_dropping import put
 from tests.deploy import test_chart_hooks
+from tests.kafka.listener.groups import test_remaking
 from tests.mutation import Edit, Mutant, SourceMutant, applied, caught, failures, raised, undecorated, violations
-from tests.node.listeners.kafka.groups import test_remaking
-from tests.simulation import (
-    test_backup_hazards,
-    test_early_topics,
-    test_finished_records,
-    test_restored_records,
-    test_waiting_tombstones,
-)
+from tests.simulation import test_early_topics, test_finished_records, test_waiting_tombstones
 from tests.simulation.runner.tables import TABLES
 from tests.violation import Violation
 

@@ -33,9 +33,9 @@ from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
 from tests.access.source_users import copy_of_user
 from tests.access.world import RECORD, SCHEMA, World
-from tests.client.backup.old_index import index_object
-from tests.cluster.mirrors.mirror_calls import stored
+from tests.backup.old_index import index_object
 from tests.cluster.transactions.transacting import transactional_batch
+from tests.mirror.cluster.mirror_calls import stored
 
 Requests = Message | Sequence[Message]
 UNCOMMITTED = common.ISOLATION_READ_UNCOMMITTED

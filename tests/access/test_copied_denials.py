@@ -11,8 +11,8 @@ from penstock.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.mirror.target import MirrorTarget
 from penstock.mirror.topics import TopicSelection
 from tests.access import test_commands
-from tests.cluster.mirrors.test_later_acls import running
 from tests.commands import Commands
+from tests.mirror.cluster.test_later_acls import running
 from tests.names import new_name
 
 pytestmark = pytest.mark.long

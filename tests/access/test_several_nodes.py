@@ -36,8 +36,8 @@ from tests.access.grpc_call import GrpcCall
 from tests.access.table import GRPC, Row, full_name, rows
 from tests.access.test_every_call import with_rights
 from tests.access.world import World
-from tests.cluster.mirrors.mirror_calls import setting
 from tests.commands import run_command
+from tests.mirror.cluster.mirror_calls import setting
 from tests.nodes import formatted, running
 from tests.relay import relay
 from tests.waiting import wait_until

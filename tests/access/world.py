@@ -25,7 +25,7 @@ from penstock.v1 import (
 from tests.access.callers import Caller
 from tests.access.grpc_call import GrpcCall
 from tests.access.http_caller import HttpCaller
-from tests.cluster.mirrors.mirror_calls import setting
+from tests.mirror.cluster.mirror_calls import setting
 
 RECORD = producer_service_pb2.PublishRecord(key=b"key", value=b"value")
 SCHEMA = '{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}'

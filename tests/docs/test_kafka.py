@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from penstock.node.kafka.server.versions import APIS
-from tests.node.listeners.kafka.generated import SCHEMAS
+from tests.kafka.listener.generated import SCHEMAS
 
 pytestmark = pytest.mark.long
 

@@ -21,7 +21,7 @@ CORES = [
     for name in ("partitions/replication", "coordinators/group/membership", "coordinators/group/offsets", "partitions")
 ]
 """Mutants of the pure cores; the page lists all of them."""
-OF_KAFKA = ROOT / "tests" / "node" / "listeners" / "kafka" / "groups" / "mutants.py"
+OF_KAFKA = ROOT / "tests" / "kafka" / "listener" / "groups" / "mutants.py"
 MUTANTS = [*CORES, OF_KAFKA, *(ROOT / "tests" / "simulation").rglob("*mutants.py")]
 
 NUMBERS = r"\d+(?:(?:, | and |, and | to )\d+)*"
@@ -61,7 +61,7 @@ def test_the_code_that_a_rule_names_exists(rule: int) -> None:
 def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     tests = "".join(text for path, text in texts().items() if path.name.startswith("test_"))
     beside_tests = [*ROOT.glob("tests/node/partitions/repair/*.py"), *ROOT.glob("tests/node/coordinators/*/*.py")]
-    beside_tests.append(ROOT / "tests/simulation/test_backup_hazards.py")
+    beside_tests.append(ROOT / "tests/backup/simulated/test_backup_hazards.py")
     beside_tests.append(ROOT / "tests/simulation/test_finished_records.py")
     beside_tests.append(ROOT / "tests/simulation/test_move_goals.py")
     beside_tests.append(ROOT / "tests/simulation/test_waiting_tombstones.py")
@@ -69,9 +69,9 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
     beside_tests.append(ROOT / "tests/node/partitions/keys/test_index.py")
     beside_tests.append(ROOT / "tests/node/requests/keys/test_mutants.py")
-    beside_tests.append(ROOT / "tests/node/partitions/tier/test_mutants.py")
-    beside_tests.append(ROOT / "tests/client/backup/plans/test_expiry.py")
-    beside_tests.append(ROOT / "tests/client/backup/create/test_pruning_safety.py")
+    beside_tests.append(ROOT / "tests/backup/tiered_partitions/test_mutants.py")
+    beside_tests.append(ROOT / "tests/backup/plans/test_expiry.py")
+    beside_tests.append(ROOT / "tests/backup/create/test_pruning_safety.py")
     mutants = "".join(path.read_text() for path in [*MUTANTS, *beside_tests])
     missing = []
     for rule in SECTIONS:

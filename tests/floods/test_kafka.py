@@ -19,7 +19,7 @@ from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
 from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode
-from tests.node.listeners.kafka.generated import both_ways
+from tests.kafka.listener.generated import both_ways
 
 pytestmark = [
     pytest.mark.long,

@@ -15,8 +15,8 @@ from penstock.node.kafka.server.frames import (
 )
 from penstock.node.kafka.wire import KafkaDecodeError
 from tests.fuzz.damage import damaged, few
-from tests.node.listeners.kafka.generated import MESSAGES, SCHEMAS, both_ways, committed
-from tests.node.listeners.kafka.test_messages import values, written
+from tests.kafka.listener.generated import MESSAGES, SCHEMAS, both_ways, committed
+from tests.kafka.listener.test_messages import values, written
 
 pytestmark = pytest.mark.nightly
 

@@ -27,7 +27,7 @@ from tests.kafka.clients.python_clients import (
     create,
     kafka_python,
 )
-from tests.node.listeners.kafka.generated import both_ways
+from tests.kafka.listener.generated import both_ways
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ from confluent_kafka.admin import AdminClient
 from penstock.node.kafka.records.fetch import MAX_WAIT_MS
 from penstock.node.kafka.wire import WriteBuffer
 from tests.kafka.clients.python_clients import TIMEOUT_S, Sent, confluent_writes, create
-from tests.node.listeners.kafka.generated import both_ways
+from tests.kafka.listener.generated import both_ways
 
 pytestmark = pytest.mark.long
 

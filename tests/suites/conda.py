@@ -19,8 +19,8 @@ TESTS = (
     "tests/client/test_forks.py",
     "tests/client/test_installations.py",
     "tests/client/test_interrupts.py",
-    "tests/cluster/celery/test_timers.py",
-    "tests/cluster/celery/test_replaced_children.py",
+    "tests/celery/cluster/test_timers.py",
+    "tests/celery/cluster/test_replaced_children.py",
 )
 TIMEOUT_S = 2_400.0
 INSTALLER = "from importlib.metadata import distribution; print(distribution('grpcio').read_text('INSTALLER'))"

@@ -22,7 +22,7 @@ from penstock.chaos.mirror_options import PENSTOCK
 from penstock.chaos.mirror_processes import MirrorProcess
 from penstock.chaos.scenario import QUEUE_LIMITS
 from penstock.client import Admin, Consumer
-from tests.client.backup.seaweed import BUCKET, seaweed
+from tests.backup.seaweed import BUCKET, seaweed
 from tests.suites import running
 from tests.suites.results import Result
 from tests.suites.trial import ASSIGNMENTS, KAFKAS, TOPIC, Reader, Trial, nodes, with_clients

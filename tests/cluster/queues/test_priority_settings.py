@@ -6,10 +6,10 @@ import grpc
 import pytest
 
 from penstock.client import InvalidRequestError, blocking
-from tests.cluster.mirrors import test_mirror_jobs
-from tests.cluster.mirrors.test_mirror_queues import has_settings
 from tests.cluster.queues.operating_queues import Jobs
 from tests.commands import Commands
+from tests.mirror.cluster import test_mirror_jobs
+from tests.mirror.cluster.test_mirror_queues import has_settings
 
 pytestmark = pytest.mark.long
 clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites

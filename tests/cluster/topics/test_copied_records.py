@@ -15,9 +15,9 @@ from penstock.mirror.target import MirrorTarget
 from penstock.mirror.topics import TopicSelection
 from penstock.protocol.retention_pause import RetentionPause
 from tests import nodes
-from tests.cluster.mirrors.test_later_acls import running
 from tests.cluster.topics import test_topic_readers
 from tests.commands import Commands
+from tests.mirror.cluster.test_later_acls import running
 from tests.names import new_name
 from tests.waiting import poll_until, wait_until
 

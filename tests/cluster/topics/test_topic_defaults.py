@@ -17,8 +17,8 @@ from penstock.node.kafka.admin.configs import OF_NODE, OF_TOPIC
 from penstock.node.settings.config import ConfigError, load
 from penstock.node.settings.topic_defaults import TopicDefaults
 from penstock.v1 import topic_service_pb2 as pb
-from tests.cluster.mirrors.mirror_calls import setting
 from tests.kafka.access.raw_client import RawClient
+from tests.mirror.cluster.mirror_calls import setting
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from penstock.node.kafka.server.versions import API_VERSIONS, APIS
 from penstock.node.kafka.wire import WriteBuffer
-from tests.node.listeners.kafka.generated import both_ways
+from tests.kafka.listener.generated import both_ways
 
 TIMEOUT_S = 60.0
 BY_NAME = {api.name: api for api in APIS.values()}

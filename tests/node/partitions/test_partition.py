@@ -8,8 +8,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.topic_config import ATTACHING
 from penstock.storage import EpochStart
+from tests.backup.tiered_partitions.world import World
 from tests.node.partitions.replica import COMMITTED, TIMEOUT_MS, Replica, reason, request
-from tests.node.partitions.tier.world import World
 
 
 async def read_overtaken_by(world, change):

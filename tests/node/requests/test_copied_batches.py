@@ -13,9 +13,9 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import mirror_service_pb2 as pb
-from tests.cluster.mirrors.mirror_calls import reason, setting
+from tests.backup.node.test_restoring import EMPTY, stored
+from tests.mirror.cluster.mirror_calls import reason, setting
 from tests.node.partitions.replica import KEY, UNCOMMITTED, FollowerSlot, Replica
-from tests.node.partitions.test_restoring import EMPTY, stored
 from tests.node.requests.locators import lone_locator
 
 

@@ -14,8 +14,8 @@ from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicConfig, TopicInfo
 from penstock.storage.disk_space import DiskSpaceState, DiskSpaceStats
 from penstock.v1.common_pb2 import STORE_STATE_NEARLY_FULL, STORE_STATE_OK
+from tests.backup.tiered_partitions.world import World
 from tests.node.partitions.replica import KEY
-from tests.node.partitions.tier.world import World
 
 ORIGIN = MirrorOrigin("east", "t", b"")
 TIERED = TopicConfig(remote_storage=True, local_retention_bytes=1)

@@ -19,7 +19,7 @@ from penstock.node.kafka.wire import WriteBuffer
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
-from tests.node.listeners.kafka.generated import both_ways
+from tests.kafka.listener.generated import both_ways
 from tests.simulation.cluster.history import Outcome, Sent
 from tests.simulation.cluster.kafka_port import KAFKA_PORT
 from tests.simulation.cluster.process import ClientProcess, LoopClock

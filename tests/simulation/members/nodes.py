@@ -23,9 +23,9 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from tests.kafka.listener.groups.assignments import read_assignment
 from tests.node.coordinators.group.membership.metadata import alter, group_of, leadership, metadata, move_leadership
 from tests.node.coordinators.group.membership.stand import Offsets
-from tests.node.listeners.kafka.groups.assignments import read_assignment
 from tests.simulation.kernel.loop import SimLoop
 
 APIS = {f"{api.name}Request": api for api in (*classic_apis.APIS, *consumer_apis.APIS)}

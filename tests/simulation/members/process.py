@@ -24,8 +24,8 @@ from penstock.node.kafka.messages.leave_group import LeaveGroupRequest, MemberId
 from penstock.node.kafka.messages.sync_group import SyncGroupRequest
 from penstock.node.kafka.wire import WriteBuffer
 from penstock.node.process.clock import wait_with_timeout
+from tests.kafka.listener.groups.assignments import read_assignment
 from tests.node.coordinators.group.membership.metadata import GROUP
-from tests.node.listeners.kafka.groups.assignments import read_assignment
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.members.nodes import DisconnectedError, Socket, spawn
 from tests.violation import Violation

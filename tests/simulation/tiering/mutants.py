@@ -16,8 +16,8 @@ from penstock.backup.tiers.segment_writer import SegmentWriter
 from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.services.health import tier_health
 from penstock.raft.metadata import apply_tiers
+from tests.backup.tiered_partitions.test_mutants import MUTANTS as OF_RULES
 from tests.mutation import Edit, Mutant, failures
-from tests.node.partitions.tier.test_mutants import MUTANTS as OF_RULES
 from tests.simulation.tiering import run, scenes
 
 

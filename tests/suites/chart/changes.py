@@ -15,7 +15,7 @@ from contextlib import closing
 import pytest
 
 from penstock.chaos.toxiproxy import ToxiproxyServer
-from tests.client.backup.seaweed import BUCKET, seaweed
+from tests.backup.seaweed import BUCKET, seaweed
 from tests.suites.chart import control_plane, provider
 from tests.suites.chart.control_plane import HOST, api, until
 from tests.suites.chart.kubelet import TICK_S, Kubelet

@@ -19,10 +19,10 @@ from penstock.storage.keys import arrays, entries, policy, runs, table
 from penstock.storage.keys.policy import IndexLimits
 from penstock.storage.types import EpochStart, ReplicaSeed
 from penstock.v1 import record_pb2
+from tests.backup.tiered_partitions.world import World
 from tests.mutation import SourceMutant
 from tests.node.partitions.keys.indexed import Indexed, batch_request, simulated
 from tests.node.partitions.replica import KEY, Replica
-from tests.node.partitions.tier.world import World
 from tests.simulation.store.key_folder import SMALL_LIMITS, MemoryKeyFolder
 from tests.waiting import until
 
