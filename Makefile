@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long test-nightly test-subject test-for coverage test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check check-scripts format proto proto-check kafka-layouts blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
+.PHONY: help demo example test test-long test-nightly coverage test-properties repeat suites fuzz chaos bench simulate replay shrink fresh keep mutants model check check-scripts format proto proto-check kafka-layouts blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -79,29 +79,23 @@ example: $(VENV)/.installed-node ## kill a stream processor at random while it c
 # says PYTHONDONTWRITEBYTECODE: compiling everything in each process takes longer than most tests.
 # A file's tests stay in one process, so that an expensive fixture (a cluster) exists once.
 # One process more than two cores: much of a test is waiting for disks, connections and timeouts.
-# The long tests have a fourth, which takes the time that these leave (tests/scheduling.py).
+# The long tests wait more, and have a fourth.
 TEST_JOBS_DEFAULT := 3
-test-long test-nightly test-subject: TEST_JOBS_DEFAULT := 4
+test-long test-nightly: TEST_JOBS_DEFAULT := 4
 TEST_PYTHON = $(KEEP_BYTECODE) PYTHONPYCACHEPREFIX=$(abspath $(VENV))/bytecode $(BIN)/python
 PYTEST = $(TEST_PYTHON) -m pytest --numprocesses $(or $(TEST_JOBS),$(TEST_JOBS_DEFAULT)) --dist loadfile --no-loadscope-reorder
 
-test-quick: $(VENV)/.installed-test ## less than a minute: the core of each layer, and real nodes that are killed
-	@$(PYTEST) --quick $(PYTEST_ARGS)
+test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='tests/storage -x'
+	@$(PYTEST) -m 'not long and not nightly' $(PYTEST_ARGS)
 
-test: $(VENV)/.installed-test $(TOXIPROXY) ## a few minutes: a first proof of each part, with real nodes: TEST_JOBS=N processes (3), PYTEST_ARGS='--first tests/storage -x'
-	@$(PYTEST) $(PYTEST_ARGS)
-
-test-long: $(VENV)/.installed-test $(TOXIPROXY) ## the other tests of CI, below half an hour on two cores: simulations, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
-	@$(PYTEST) --long $(PYTEST_ARGS)
+test-long: $(VENV)/.installed-test $(TOXIPROXY) ## the other tests of CI: simulations, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
+	@$(PYTEST) -m 'long and not nightly' $(PYTEST_ARGS)
 
 test-nightly: $(VENV)/.installed-test $(TOXIPROXY) ## the tests that CI leaves out: searches for deliberate bugs, slow variants: TEST_JOBS=N (4), PYTEST_ARGS
-	@$(PYTEST) --nightly $(PYTEST_ARGS)
-
-test-subject: $(VENV)/.installed-test $(TOXIPROXY) ## all tests of one subject, below ten minutes: SUBJECT=backups (without it, the subjects are listed)
-	@$(PYTEST) --subject '$(SUBJECT)' $(PYTEST_ARGS)
+	@$(PYTEST) -m nightly $(PYTEST_ARGS)
 
 test-properties: $(VENV)/.installed-test ## all property tests, with examples that no run has had
-	@$(PYTEST) --properties --hypothesis-profile explore $(PYTEST_ARGS)
+	@$(PYTEST) -m hypothesis --hypothesis-profile explore $(PYTEST_ARGS)
 
 suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools celery kombu airflow conda share-consumers churn programs frameworks debezium flink spark quix-streams mirror-maker kafka-move second-site nearest tiers proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
 	@$(BIN)/python -m tests.suites $(SUITES)
@@ -116,10 +110,7 @@ repeat: $(VENV)/.installed-test $(TOXIPROXY) ## the tests that this branch has a
 # $(call quoted,text): the text as one word of the shell.
 quoted = '$(subst ','\'',$(1))'
 
-test-for: $(VENV)/.installed-test $(TOXIPROXY) ## the closest tests of some files, of all tiers: FILE='storage/store.py raft' (what differs from BASE=main) MINUTES=N (3; 0 runs all) LIST=1 KEEP_GOING=1 TEST_JOBS=N (3), PYTEST_ARGS
-	@exec $(TEST_PYTHON) -m tests.coverage.run_for $(call option,base,$(BASE)) $(call option,jobs,$(TEST_JOBS)) $(call option,minutes,$(MINUTES)) $(if $(LIST),--list) $(if $(KEEP_GOING),--keep-going) --pytest=$(call quoted,$(PYTEST_ARGS)) $(FILE)
-
-coverage: $(VENV)/.installed-test $(TOXIPROXY) ## the branches that no test reaches, and the map for test-for; about three hours, can be stopped and continued: PYTEST_ARGS=tests/storage TEST_JOBS=N (3)
+coverage: $(VENV)/.installed-test $(TOXIPROXY) ## the branches that no test reaches; about three hours, can be stopped and continued: PYTEST_ARGS=tests/storage TEST_JOBS=N (3)
 	@exec $(TEST_PYTHON) -m tests.coverage.measure $(call option,jobs,$(TEST_JOBS)) $(if $(PYTEST_ARGS),-- $(PYTEST_ARGS))
 
 chaos: $(VENV)/.installed-test $(TOXIPROXY) ## faults against real nodes: SCENARIO=name SEED=N SEEDS=A:B DURATION=s FAULTS=a,b RESULTS=file OUT=folder
@@ -144,7 +135,7 @@ keep: $(VENV)/.installed-test ## keep a simulation that failed as a test: NAME=w
 	@$(RUNNER) keep --name '$(NAME)' --shows $(call quoted,$(SHOWS)) $(call option,seed,$(SEED)) $(call option,world,$(WORLD)) $(call option,plan,$(PLAN))
 
 fuzz: $(VENV)/.installed-test ## random input for all that the network reaches: PYTEST_ARGS='-k http'
-	@$(PYTEST) --all-tiers --hypothesis-profile fuzz tests/fuzz $(PYTEST_ARGS)
+	@$(PYTEST) --hypothesis-profile fuzz tests/fuzz $(PYTEST_ARGS)
 
 mutants: $(VENV)/.installed-test ## prove that the simulation finds deliberate bugs: MUTANT=name WORLD=table TURN=N JOBS=N MARKDOWN=file
 	@$(RUNNER) mutants $(if $(MUTANT),--mutant $(call quoted,$(MUTANT))) $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,markdown,$(MARKDOWN)) $(call option,turn,$(TURN))

@@ -1,4 +1,4 @@
-"""Settings for all tests. tests/selection.py chooses among them."""
+"""Settings for all tests."""
 
 import fcntl
 import gc

@@ -1,9 +1,9 @@
-"""The tests that must stay in their tiers. test_tiers.py checks them, and the entries are as in `tiers.is_in`.
+"""The tests that must not be marked to run less often. test_selection.py checks these `tests.entries`.
 
 PROMISES names, for each promise of docs/guarantee.md, tests that continuous integration runs. A key is the beginning
 of a promise in bold type, or of a row of the table of faults. Each promise must have a key.
 
-PARTS names, for each part of Penstock, tests that `make test` runs. Neither table gives a test its tier: marks do.
+PARTS names, for each part of Penstock, tests that `make test` runs.
 """
 
 ROWS = "simulation/test_guarantee.py::test_the_guarantee_holds_under_the_faults_of_a_row"

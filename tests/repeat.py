@@ -170,7 +170,7 @@ def _round(options: argparse.Namespace, tests: Sequence[str], seed: int, tally: 
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as folder:
         report = Path(folder) / "report.jsonl"
-        arguments = ["--all-tiers", f"--random-order-seed={seed}", f"--report-log={report}", "--verbose"]
+        arguments = [f"--random-order-seed={seed}", f"--report-log={report}", "--verbose"]
         if options.jobs > 1:
             arguments += [f"--numprocesses={options.jobs}", "--dist=loadfile", "--no-loadscope-reorder"]
         try:

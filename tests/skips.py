@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import pytest
 
-from tests import tiers
+from tests.entries import is_in
 
 
 @dataclass(frozen=True)
@@ -19,7 +19,7 @@ class Skip:
     """A skip that is accepted."""
 
     entry: str
-    """The tests, as in `tiers.is_in`."""
+    """The tests, as in `tests.entries`."""
     says: str
     """A part of the reason that the test gives."""
     why: str
@@ -42,15 +42,15 @@ LISTED = (
     Skip("storage/test_checkpoints.py", "does not tell what is cached", "the file system decides this"),
     *(
         Skip(entry, says, NEEDS_ROOT, not IS_ROOT)
-        for entry in ("chaos/", "cluster/", "raft/test_journal_full.py", "storage/")
+        for entry in ("backup/", "chaos/", "cluster/", "mirror/", "raft/test_journal_full.py", "storage/")
         for says in ("disks are not possible here", "and root", "xfsprogs, root")
     ),
 )
 
 
 def is_listed(test: str, reason: str) -> bool:
-    """Say whether a test or a file, named as in `tiers.is_in`, may be skipped here for this reason."""
-    return any(skip.applies and skip.says in reason and tiers.is_in(test, (skip.entry,)) for skip in LISTED)
+    """Say whether a test or a file, named as in `tests.entries`, may be skipped here for this reason."""
+    return any(skip.applies and skip.says in reason and is_in(test, (skip.entry,)) for skip in LISTED)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.coverage import ROOT, measure, module_map, probe, processes, records, reports
-from tests.coverage.module_map import ModuleMap
+from tests.coverage import ROOT, measure, probe, processes, records, reports
 from tests.coverage.processes import Result
 from tests.waiting import wait_until
 
@@ -106,15 +105,10 @@ def record_of(file, arcs, on_import=None, *, is_whole=True, began_ns=2**63):
     return records.make(Result(file, 1.0, 1, 0, [], Path(), began_ns), arcs, on_import or {}, is_whole=is_whole)
 
 
-def test_importing_a_module_does_not_count_for_the_map(checkout):
+def test_importing_a_module_is_no_use_of_it(checkout):
     on_import = arcs_of(checkout, "")
-    assert record_of("tests/test_a.py", on_import, on_import).functions == {}
-    assert record_of("tests/test_a.py", arcs_of(checkout, "sign(1)"), on_import).functions == {"storage/signs.py": 0b10}
-
-
-def test_a_line_belongs_to_its_innermost_function():
-    source = "def a():\n    def b():\n        return 1\n    return b\ndef c(): ...\n"
-    assert module_map.function_bits(source) == {2: 1, 3: 2, 4: 1}
+    assert record_of("tests/test_a.py", on_import, on_import).used == []
+    assert record_of("tests/test_a.py", arcs_of(checkout, "sign(1)"), on_import).used == ["storage/signs.py"]
 
 
 def test_a_torn_line_of_the_journal_is_left_out():
@@ -163,19 +157,6 @@ def test_the_cores_are_those_of_the_import_rules():
     assert reports.cores([core, "storage/store.py", in_package]) == [core, in_package]
 
 
-def test_a_renewal_changes_only_its_own_test_file_in_the_map():
-    known = ModuleMap()
-    for number in (0, 1, 2, 4, 5):
-        known.renew(f"t{number}", number + 1, {"a": 5, "b": number + 1})
-    known.renew("t3", 9, {"a": 31, "gone": 1})
-    known.renew("t4", 7, {"a": 5})
-    known = known.only(lambda file: file not in {"t5", "gone"})
-    assert '"a": "5:0-2,4 1f:3"' in known.text()
-    assert module_map.parse(known.text()) == known
-    assert known.seconds == {"t0": 1, "t1": 2, "t2": 3, "t3": 9, "t4": 7}
-    assert known.modules["b"] == {"t0": 1, "t1": 2, "t2": 3}
-
-
 def test_folders_and_files_select_whole_test_files():
     tests = ["tests/raft/test_a.py", "tests/storage/test_b.py", "tests/test_coverage.py"]
     assert list(measure.selected([], tests)) == tests
@@ -209,10 +190,9 @@ def test_search(): Mutant("a", "1", "b", budget=1).apply()
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("without", "passed"), [("all", 1), ("nightly", 3)])
-def test_deliberate_bugs_are_left_out_whatever_else_is_selected(tmp_path, without, passed):
-    (result,) = results_of(tmp_path, {"bugs": WITH_BUGS}, f"--without-bugs={without}", "-k", "not slow")
-    assert (result.passed, result.skipped, result.failed) == (passed, 0, [])
+def test_deliberate_bugs_are_left_out_whatever_else_is_selected(tmp_path):
+    (result,) = results_of(tmp_path, {"bugs": WITH_BUGS}, "-k", "not slow")
+    assert (result.passed, result.skipped, result.failed) == (1, 0, [])
 
 
 @pytest.mark.long

@@ -11,8 +11,6 @@ from penstock.v1 import access_service_pb2 as pb
 from penstock.v1 import cluster_service_pb2, producer_service_pb2, topic_service_pb2
 from tests.access.callers import Caller
 
-pytestmark = pytest.mark.first
-
 TOPIC = pb.RESOURCE_TYPE_TOPIC
 
 

@@ -23,8 +23,6 @@ from penstock.v1 import access_service_pb2 as v1
 from tests.access.table import CONSOLE, GRPC, HTTP, KAFKA, rows
 from tests.raft.metadata.metadata_world import World
 
-pytestmark = pytest.mark.first
-
 OPERATIONS = dict(
     enumerate(
         [

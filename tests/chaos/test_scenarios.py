@@ -14,8 +14,6 @@ from penstock.chaos.scenario import CHANGES, SCENARIOS
 from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
 from tests.chaos.waits import leads_again, longest_wait_after_return_s
 
-pytestmark = pytest.mark.long
-
 SEED = int(os.environ.get("CHAOS_SEED", "1"))
 LONGER_S = 120.0
 ALIKE = (
@@ -23,7 +21,7 @@ ALIKE = (
     "membership", "pauses", "restarts", "silence",
 )  # fmt: skip
 """Scenarios whose faults other tests play on real nodes too."""
-TIERS = {"quick-cuts": pytest.mark.first} | {f"quick-{name}": pytest.mark.nightly for name in ALIKE}
+MARKS = {"quick-cuts": ()} | {f"quick-{name}": pytest.mark.nightly for name in ALIKE}
 
 
 def has_met_a_segment(document: dict) -> bool:
@@ -41,7 +39,12 @@ def _proxies() -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=TIERS.get(name, ())) for name, scenario in SCENARIOS.items() if scenario.quick]
+    "name",
+    [
+        pytest.param(name, marks=MARKS.get(name, pytest.mark.long))
+        for name, scenario in SCENARIOS.items()
+        if scenario.quick
+    ],
 )
 def test_valid(name: str, tmp_path: Path) -> None:
     if (missing := SCENARIOS[name].missing) is not None:

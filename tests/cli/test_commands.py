@@ -16,8 +16,6 @@ from penstock.protocol.batch import NewRecord, build
 from tests.client.reference_server import Cluster, reference_cluster
 from tests.commands import Result, command_line, run_process_async
 
-pytestmark = pytest.mark.long
-
 WAIT_S = 120.0
 
 
@@ -55,6 +53,7 @@ async def penstock(tmp_path: Path) -> AsyncIterator[Penstock]:
         await program.end()
 
 
+@pytest.mark.long
 async def test_kafkas_way_and_the_short_way_create_the_same(penstock: Penstock) -> None:
     kafka = await penstock(
         *("topic", "create", "--topic", "a", "--bootstrap-server", penstock.cluster.bootstrap()),
@@ -68,6 +67,7 @@ async def test_kafkas_way_and_the_short_way_create_the_same(penstock: Penstock) 
     assert tsv.out.decode().splitlines()[0].split("\t")[:2] == ["topic", "partitions"]
 
 
+@pytest.mark.long
 async def test_errors_are_one_json_object_with_reason_and_exit_code(penstock: Penstock) -> None:
     for arguments, reason in (
         (("topic", "describe", "nowhere"), "UNKNOWN_TOPIC"),
@@ -81,6 +81,7 @@ async def test_errors_are_one_json_object_with_reason_and_exit_code(penstock: Pe
         assert done.err == b"", arguments
 
 
+@pytest.mark.long
 async def test_an_error_for_people_goes_to_standard_error(penstock: Penstock) -> None:
     done = await penstock("topic", "describe", "nowhere")
     assert (done.code, done.out) == (1, b"")
@@ -90,6 +91,7 @@ async def test_an_error_for_people_goes_to_standard_error(penstock: Penstock) ->
     assert b"No such command" in usage.err
 
 
+@pytest.mark.long
 async def test_nobody_there_is_told_within_the_timeout(penstock: Penstock) -> None:
     with socket.socket() as bound:  # and not listening
         bound.bind(("127.0.0.1", 0))
@@ -98,6 +100,7 @@ async def test_nobody_there_is_told_within_the_timeout(penstock: Penstock) -> No
     assert (done.code, done.json["error"]["reason"]) == (1, "NOT_SERVING")
 
 
+@pytest.mark.long
 async def test_several_items_fail_one_by_one(penstock: Penstock) -> None:
     penstock.cluster.create("a")
     done = await penstock("topic", "describe", "a", "nowhere", "--format", "json")
@@ -110,13 +113,13 @@ async def test_several_items_fail_one_by_one(penstock: Penstock) -> None:
     assert (await penstock("topic", "delete", "a", "--yes", "--if-exists")).code == 0
 
 
+@pytest.mark.long
 async def test_dry_run_changes_nothing(penstock: Penstock) -> None:
     done = await penstock("topic", "create", "a", "--dry-run")
     assert (done.code, done.out.partition(b":")[0]) == (0, b"topic a could be created")
     assert (await penstock("topic", "list", "--format", "json")).json == {"topics": []}
 
 
-@pytest.mark.first
 async def test_alter_and_add_partitions(penstock: Penstock) -> None:
     penstock.cluster.create("a")
     done = await penstock("topic", "alter", "a", "--config", "retention.ms=60000", "--format", "json")
@@ -139,6 +142,7 @@ async def test_alter_and_add_partitions(penstock: Penstock) -> None:
     assert (await penstock("topic", "alter", "a")).code == 2
 
 
+@pytest.mark.long
 async def test_nothing_is_done_where_another_cluster_answers(penstock: Penstock) -> None:
     here = (await penstock("cluster", "describe", "--format", "json")).json["cluster_id"]
     assert (await penstock("topic", "create", "here", "--cluster-id", here)).code == 0
@@ -153,7 +157,6 @@ async def test_nothing_is_done_where_another_cluster_answers(penstock: Penstock)
     assert (await penstock("topic", "describe", "here", "--cluster-id", here)).code == 0
 
 
-@pytest.mark.first
 async def test_cluster_and_brokers(penstock: Penstock) -> None:
     assert (await penstock("cluster", "health")).code in {0, 10}
     status = await penstock("cluster", "status", "--format", "json")
@@ -164,6 +167,7 @@ async def test_cluster_and_brokers(penstock: Penstock) -> None:
     assert listed.out.decode().splitlines()[0].split()[:2] == ["NODE", "ADDRESS"]
 
 
+@pytest.mark.long
 async def test_brokers_tell_how_full_their_stores_are_and_a_dash_where_they_do_not_answer(penstock: Penstock) -> None:
     penstock.cluster.of_an_older_version.add(2)
     await penstock.cluster.brokers[3].stop()
@@ -182,7 +186,6 @@ async def test_brokers_tell_how_full_their_stores_are_and_a_dash_where_they_do_n
     )
 
 
-@pytest.mark.first
 async def test_produce_and_consume_keep_keys_values_and_order(penstock: Penstock) -> None:
     penstock.cluster.create("orders", 3)
     lines = b"".join(b"k%d,value, %d\xff,\n" % (number % 5, number) for number in range(1000))
@@ -200,6 +203,7 @@ async def test_produce_and_consume_keep_keys_values_and_order(penstock: Penstock
         assert [line for line in read.out.splitlines() if line.startswith(key)] == mine
 
 
+@pytest.mark.long
 async def test_a_bad_line_is_named_and_what_came_before_it_is_sent(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     done = await penstock("produce", "orders", "--property", "parse.key=true", stdin=b"a\t1\nb\t2\nc\nd\t4\n")
@@ -210,6 +214,7 @@ async def test_a_bad_line_is_named_and_what_came_before_it_is_sent(penstock: Pen
     assert [record.value for record in penstock.cluster.records("orders")] == [b"1", b"2"]
 
 
+@pytest.mark.long
 async def test_a_row_with_a_wrong_byte_is_sent_by_the_next_try(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     table = b'customer;note\nada;tea\nbob;"two\nzo\xeb"\neve;\n'
@@ -222,6 +227,7 @@ async def test_a_row_with_a_wrong_byte_is_sent_by_the_next_try(penstock: Penstoc
     assert [value["customer"] for value in values] == ["ada", "bob", "eve"]
 
 
+@pytest.mark.long
 async def test_rows_of_a_table_become_records(penstock: Penstock, tmp_path: Path) -> None:
     penstock.cluster.create("orders", 3)
     table = tmp_path / "orders.csv"
@@ -235,6 +241,7 @@ async def test_rows_of_a_table_become_records(penstock: Penstock, tmp_path: Path
     assert penstock.cluster.log("orders", 2).batches[0].batch.base_timestamp_ms == 1_769_817_600_000
 
 
+@pytest.mark.long
 async def test_objects_on_one_line_go_on_from_a_record(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     done = await penstock("produce", "orders", "--input", "json", stdin=b'[{"a":1},{"a":2},{"a" 3}]')
@@ -245,6 +252,7 @@ async def test_objects_on_one_line_go_on_from_a_record(penstock: Penstock) -> No
     assert [record.value for record in penstock.cluster.records("orders")] == [b'{"a":1}', b'{"a":2}', b'{"a":3}']
 
 
+@pytest.mark.long
 async def test_a_topic_is_exported_and_imported_whole(penstock: Penstock) -> None:
     penstock.cluster.create("orders", 2)
     penstock.cluster.create("copy", 2)
@@ -265,6 +273,7 @@ async def test_a_topic_is_exported_and_imported_whole(penstock: Penstock) -> Non
     assert {json.loads(line)["timestamp_ms"] for line in copied.splitlines()} == {-1, 0, 1}
 
 
+@pytest.mark.long
 async def test_failures_are_counted_and_named_by_line(penstock: Penstock) -> None:
     done = await penstock("produce", "nowhere", "--timeout", "60", "--format", "json", stdin=b"a\nb\n")
     assert done.code == 1
@@ -273,6 +282,7 @@ async def test_failures_are_counted_and_named_by_line(penstock: Penstock) -> Non
     assert done.json["error"]["metadata"]["line"] == "1"
 
 
+@pytest.mark.long
 async def test_an_unknown_outcome_is_called_so(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     penstock.cluster.hold_answers = True
@@ -285,6 +295,7 @@ async def test_an_unknown_outcome_is_called_so(penstock: Penstock) -> None:
     assert b"OUTCOME_UNKNOWN" in done.err
 
 
+@pytest.mark.long
 async def test_input_without_last_newline_empty_lines_and_no_input(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     assert (await penstock("produce", "orders", "--compression", "zstd", stdin=b"a\r\n\nb")).code == 0
@@ -293,6 +304,7 @@ async def test_input_without_last_newline_empty_lines_and_no_input(penstock: Pen
     assert (empty.code, empty.err) == (0, b"0 of 0 records acknowledged\n")
 
 
+@pytest.mark.long
 async def test_ctrl_c_during_produce_waits_for_what_was_sent(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     process = await penstock.start("produce", "orders")
@@ -308,6 +320,7 @@ async def test_ctrl_c_during_produce_waits_for_what_was_sent(penstock: Penstock)
     assert b"1 of 1 records acknowledged" in err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_consume_follows_until_it_is_stopped(penstock: Penstock, number: signal.Signals) -> None:
     penstock.cluster.create("orders")
@@ -322,6 +335,7 @@ async def test_consume_follows_until_it_is_stopped(penstock: Penstock, number: s
     assert (process.returncode, err) == (0, b"")
 
 
+@pytest.mark.long
 async def test_consume_ends_quietly_when_nobody_reads_it(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     assert (await penstock("produce", "orders", stdin=b"some line\n" * 100_000)).code == 0
@@ -334,6 +348,7 @@ async def test_consume_ends_quietly_when_nobody_reads_it(penstock: Penstock) -> 
     assert (process.returncode, err) == (0, b"")
 
 
+@pytest.mark.long
 async def test_where_consume_begins_and_ends(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     assert (await penstock("produce", "orders", stdin=b"0\n1\n2\n3\n4\n")).code == 0
@@ -349,6 +364,7 @@ async def test_where_consume_begins_and_ends(penstock: Penstock) -> None:
         assert (done.code, done.out) == (0, expected), arguments
 
 
+@pytest.mark.long
 async def test_consume_reads_between_two_places(penstock: Penstock) -> None:
     penstock.cluster.create("orders", 2)
     for partition, count in ((0, 6), (1, 2)):
@@ -368,6 +384,7 @@ async def test_consume_reads_between_two_places(penstock: Penstock) -> None:
         assert (done.code, sorted(done.out.split())) == (0, expected.split()), (arguments, done.err)
 
 
+@pytest.mark.long
 async def test_an_offset_outside_the_log_is_an_error_with_its_range(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     log = penstock.cluster.log("orders")
@@ -381,6 +398,7 @@ async def test_an_offset_outside_the_log_is_an_error_with_its_range(penstock: Pe
     assert (await penstock("consume", "orders", "--partition", "0", "--offset", "5", "--exit-at-end")).code == 0
 
 
+@pytest.mark.long
 async def test_consume_writes_json_and_tsv(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     keyed = ("--property", "parse.key=true", "--property", "null.marker=-")
@@ -394,6 +412,7 @@ async def test_consume_writes_json_and_tsv(penstock: Penstock) -> None:
     assert [row.split("\t")[4:6] for row in rows] == [["k", "v"], ["\\N", "\\N"]]
 
 
+@pytest.mark.long
 async def test_consume_writes_files_of_records(penstock: Penstock) -> None:
     penstock.cluster.create("orders")
     records = [NewRecord(b"k", b'{"n": 1}', 1000), NewRecord(None, b"=1+1", 2000)]
@@ -411,6 +430,7 @@ async def test_consume_writes_files_of_records(penstock: Penstock) -> None:
     assert b"UNKNOWN_TOPIC" in failed.err
 
 
+@pytest.mark.long
 async def test_a_topic_is_copied_whole(penstock: Penstock) -> None:
     headers = (("trace", b"\xff"), ("trace", None), ("", b""))
     records = [
@@ -432,6 +452,7 @@ async def test_a_topic_is_copied_whole(penstock: Penstock) -> None:
     assert sorted(copied.splitlines()) == sorted(exported.splitlines())
 
 
+@pytest.mark.long
 async def test_watch_repeats_until_stopped(penstock: Penstock) -> None:
     process = await penstock.start("topic", "list", "--watch", "--format", "json")
     assert process.stdout is not None
@@ -442,6 +463,7 @@ async def test_watch_repeats_until_stopped(penstock: Penstock) -> None:
     assert (process.returncode, err) == (0, b"")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
 async def test_completion(penstock: Penstock, shell: str) -> None:
     done = await penstock("completion", shell)
@@ -449,6 +471,7 @@ async def test_completion(penstock: Penstock, shell: str) -> None:
     assert b"_PENSTOCK_COMPLETE" in done.out
 
 
+@pytest.mark.long
 async def test_completion_completes(penstock: Penstock) -> None:
     penstock.env |= {"_PENSTOCK_COMPLETE": "complete_bash", "COMP_WORDS": "penstock topic cr", "COMP_CWORD": "2"}
     assert (await penstock()).out.split() == [b"create"]

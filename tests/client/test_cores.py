@@ -31,8 +31,6 @@ from penstock.protocol.limits import MAX_DURATION_MS
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2, consumer_service_pb2, record_pb2, topic_service_pb2
 
-pytestmark = pytest.mark.quick
-
 HERE = TopicPartition("orders", 0)
 
 

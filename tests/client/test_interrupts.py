@@ -100,7 +100,7 @@ def output_of(program: str, *arguments: str) -> list[str]:
 @pytest.mark.parametrize(
     ("statement", "inside", "then"),
     [
-        pytest.param("from penstock.client import Producer", "grpc._cython.cygrpc", "send", marks=pytest.mark.first),
+        ("from penstock.client import Producer", "grpc._cython.cygrpc", "send"),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "send"),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "fork"),
         pytest.param("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "gevent", marks=GEVENT),

@@ -1,4 +1,4 @@
-"""Measures which branches the tests reach, in all their processes, and renews the map: `make coverage`.
+"""Measures which branches the tests reach, in all their processes: `make coverage`.
 
 Each test file leaves a record, and the reports add up all records that there are. So a run of a few files renews their
 part. A run that was stopped goes on when it is started with the same arguments.
@@ -19,11 +19,11 @@ from contextlib import closing
 from pathlib import Path
 
 from tests import repeat
-from tests.coverage import ROOT, module_map, probe, processes, records, references, reports
+from tests.coverage import ROOT, probe, processes, records, reports
+from tests.coverage.files import is_test, module_name, project_files
 
 OUT = ROOT / "build" / "coverage"
 RECORDS = OUT / "records"
-TIER_OPTIONS = {"--quick", "--first", "--long", "--nightly", "--properties", "--subject", "--all-tiers"}
 IMPORT_ALL = """
 import contextlib, importlib, sys
 for name in sys.argv[1:]:
@@ -37,8 +37,7 @@ def selected(arguments: Sequence[str], tests: Sequence[str]) -> dict[str, list[s
     paths = [Path(argument).resolve() for argument in arguments]
     if all(path.exists() for path in paths):
         return {test: [test] for test in tests if not paths or any(map((ROOT / test).is_relative_to, paths))}
-    has_tier = any(argument.partition("=")[0] in TIER_OPTIONS for argument in arguments)
-    command = [sys.executable, "-m", "pytest", *arguments, *([] if has_tier else ["--all-tiers"])]
+    command = [sys.executable, "-m", "pytest", *arguments]
     done = subprocess.run([*command, "--collect-only", "--verbosity=-1"], capture_output=True, text=True, check=False)
     if done.returncode:
         sys.exit(f"{done.stdout}{done.stderr}".strip())
@@ -64,7 +63,7 @@ def _arcs_in(folder: Path) -> records.Arcs:
 
 def _run_on_import(files: Sequence[str]) -> records.Arcs:
     """Return the arcs that merely importing the package takes, as in decorators and in functions that build tables."""
-    names = map(references.module_name, reports.measured(files))
+    names = map(module_name, reports.measured(files))
     modules = [name for name in names if name.startswith("penstock") and not name.endswith("__main__")]
     with tempfile.TemporaryDirectory() as folder:
         environment = os.environ | _variables(Path(folder))
@@ -77,18 +76,17 @@ def _log(file: str) -> Path:
 
 
 def _measure(chosen: Mapping[str, list[str]], done: Path, jobs: int, files: Sequence[str]) -> None:
-    """Run the chosen files that `done` does not list, and add each to it. The slowest begin."""
+    """Run the chosen files that `done` does not list, and add each to it."""
     finished = set(done.read_text().splitlines()) & set(chosen) if done.exists() else set()
-    seconds = module_map.load().expected_seconds(file for file in chosen if file not in finished)
+    left = [file for file in chosen if file not in finished]
     if finished:
         print(f"continuing after {len(finished)} test files; to begin again, remove {done.relative_to(ROOT)}")
-    if not seconds:
+    if not left:
         return
-    print(f"{len(seconds)} test files, at least {processes.expected_time([*seconds.values()], jobs)}", flush=True)
+    print(f"{len(left)} test files", flush=True)
     probe.install(sysconfig.get_path("purelib"))
     on_import = _run_on_import(files)
-    intact = ["--without-bugs=all"]  # broken code takes branches that nothing else can
-    runs = {file: [*intact, *chosen[file]] for file in sorted(seconds, key=lambda file: -seconds[file])}
+    runs = {file: chosen[file] for file in left}
     with closing(processes.results(runs, jobs, _variables)) as results:
         for number, result in enumerate(results, len(finished) + 1):
             is_whole = result.is_whole and chosen[result.file] == [result.file]
@@ -100,18 +98,15 @@ def _measure(chosen: Mapping[str, list[str]], done: Path, jobs: int, files: Sequ
 
 
 def _report(chosen: Mapping[str, list[str]], files: Sequence[str]) -> bool:
-    """Renew the map for the chosen files, and write the reports from all records. Return whether all tests passed."""
+    """Write the reports from all records. Return whether all tests of the chosen files passed."""
     print("writing the reports", flush=True)
-    known, totals, checksum = module_map.load(), reports.Totals(), functools.cache(records.checksum)
-    tests, failures = list(filter(references.is_test, files)), []
+    totals, checksum = reports.Totals(), functools.cache(records.checksum)
+    tests, failures = list(filter(is_test, files)), []
     for test in tests:
         found = list(records.load(RECORDS, test))
         totals.add(test, found, checksum)
         if test in chosen:
             failures += [f"FAILED {name} (see {_log(test).relative_to(ROOT)})" for name in found[-1].failed]
-            if found[-1].is_whole:
-                known.renew(test, found[-1].seconds, found[-1].functions)
-    module_map.PATH.write_text(known.only(set(files).__contains__).text())
     print(f"\n{reports.write(totals, files, OUT)}")
     print("build/coverage/unreached.txt    what no test reaches")
     print("build/coverage/unsimulated.txt  what no simulation reaches in the cores")
@@ -134,8 +129,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
-    files = references.project_files()
-    chosen = selected(options.tests, list(filter(references.is_test, files)))
+    files = project_files()
+    chosen = selected(options.tests, list(filter(is_test, files)))
     if not chosen:
         parser.error("this selects no test file")
     (ROOT / probe.CACHE).mkdir(parents=True, exist_ok=True)
@@ -143,7 +138,7 @@ def main() -> int:
     processes.interrupt_at_ending_signals()
     try:
         _measure(chosen, done, options.jobs, files)
-        has_passed = _report(chosen, references.project_files())
+        has_passed = _report(chosen, project_files())
     except KeyboardInterrupt:
         print("\ninterrupted: the same command continues")
         return repeat.INTERRUPTED

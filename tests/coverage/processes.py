@@ -71,7 +71,7 @@ class _Run:
         self._marked = ExitStack()
         environment = self._marked.enter_context(repeat._marked_environment())
         (self._folder / "arguments").write_text("".join(f"{argument}\n" for argument in arguments))
-        options = ["--all-tiers", "-p", "no:cacheprovider", "-p", deliberate_bugs.__name__]
+        options = ["-p", "no:cacheprovider", "-p", deliberate_bugs.__name__]
         options.append(f"--report-log={self._folder / 'report'}")
         with (self._folder / "output").open("wb") as output:
             self.process = subprocess.Popen(
@@ -110,19 +110,15 @@ def results(
     files: Mapping[str, Sequence[str]],
     jobs: int,
     variables: Variables = lambda _: {},
-    may_begin: Callable[[str], bool] = lambda _: True,
 ) -> Iterator[Result]:
-    """Run pytest with the arguments of each file, and yield each result. Closing the iterator stops the other runs.
-
-    `may_begin` is asked when it is a file's turn. A file that may not is left out.
-    """
+    """Run pytest with the arguments of each file, and yield each result. Closing the iterator stops the others."""
     waiting = deque(files)
     running: list[_Run] = []
     try:
         while waiting or running:
             while waiting and len(running) < jobs:
-                if may_begin(file := waiting.popleft()):
-                    running.append(_Run(file, files[file], variables))
+                file = waiting.popleft()
+                running.append(_Run(file, files[file], variables))
             time.sleep(POLL_S)
             for run in [run for run in running if run.process.poll() is not None]:
                 yield run.result()
@@ -148,9 +144,3 @@ def interrupt_at_ending_signals() -> None:
     for number in repeat.ENDING_SIGNALS:
         if number == signal.SIGINT or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
-
-
-def expected_time(seconds: Sequence[float], jobs: int) -> str:
-    """Say how long files with these durations take together, as "40 s" or "12 min"."""
-    total = max(sum(seconds) / min(jobs, (os.cpu_count() or 1) + 1), *seconds, 1)
-    return f"{total:.0f} s" if total < 120 else f"{total / 60:.0f} min"

@@ -4,7 +4,6 @@ An arc is kept as the journal has it, as "FROM TO" (see `probe`). A negative lin
 function that begins there. Lines mean something only in the source that ran, so a record has each module's checksum.
 """
 
-import functools
 import gzip
 import json
 import re
@@ -15,7 +14,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.coverage import ROOT
-from tests.coverage.module_map import function_bits
 from tests.coverage.processes import Result
 
 Arcs = dict[str, set[str]]
@@ -38,8 +36,8 @@ class Record:
     arcs: dict[str, str]
     """By module, with commas between them."""
     checksums: dict[str, int]
-    functions: dict[str, int]
-    """The masks for the map (see `module_map`)."""
+    used: list[str]
+    """The modules of which it ran more than their import does."""
 
 
 def read_journal(lines: Iterable[str]) -> Arcs:
@@ -56,29 +54,14 @@ def checksum(module: str) -> int | None:
     return zlib.crc32(path.read_bytes()) if path.is_file() else None
 
 
-@functools.cache
-def _function_bits(module: str, _checksum: int) -> dict[int, int]:
-    return function_bits((ROOT / module).read_bytes())
-
-
-def functions_run(arcs: Iterable[str], bits: Mapping[int, int]) -> int:
-    """Return the mask of the functions in whose bodies these arcs begin."""
-    return sum({bits.get(int(arc.partition(" ")[0]), 0) for arc in arcs})
-
-
 def make(result: Result, arcs: Arcs, on_import: Arcs, *, is_whole: bool) -> Record:
-    """Make the record of a run. What importing runs does not count for the map."""
+    """Make the record of a run."""
     checksums = {module: number for module in arcs if (number := checksum(module)) is not None}
     edited = {module for module in checksums if (ROOT / module).stat().st_ctime_ns >= result.began_ns}
     checksums |= dict.fromkeys(edited, EDITED)  # also if the edit has been undone
-    functions = {
-        module: mask
-        for module, number in checksums.items()
-        if (beyond := arcs[module] - on_import.get(module, set()))
-        and (mask := 1 if module in edited else functions_run(beyond, _function_bits(module, number)))
-    }
+    used = [module for module in checksums if arcs[module] - on_import.get(module, set())]
     joined = {module: ",".join(arcs[module]) for module in checksums}
-    return Record(result.file, result.seconds, result.failed, is_whole, joined, checksums, functions)
+    return Record(result.file, result.seconds, result.failed, is_whole, joined, checksums, used)
 
 
 def save(folder: Path, record: Record) -> None:

@@ -15,7 +15,7 @@ import coverage
 
 from tests.coverage import ROOT, probe
 from tests.coverage.records import Arcs, Record
-from tests.coverage.references import module_name
+from tests.coverage.files import module_name
 
 SIMULATION = re.compile(r"^tests/simulation/|world\.py$|/replication/test_moving\.py$")
 """The test files that run simulations. Some worlds stand beside the tests of their core."""
@@ -48,7 +48,7 @@ class Totals:
             for module, arcs in record.arcs.items():
                 if record.checksums[module] == checksum(module):
                     own[module].update(arcs.split(","))
-                elif module in record.functions:
+                elif module in record.used:
                     self.outdated.add(file)
         self._first[file] = {module: new for module, arcs in own.items() if (new := arcs - self.reached[module])}
         for module, arcs in own.items():

@@ -15,8 +15,6 @@ from penstock.protocol.payload import check_payload, record_batch_of, to_kafka
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1 import record_pb2
 
-pytestmark = pytest.mark.first
-
 
 def batch(base, end, epoch=0, *, kafka=False):
     """Each record has its offset as its value, and a time that falls."""

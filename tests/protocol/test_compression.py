@@ -4,8 +4,6 @@ import pytest
 
 from penstock.protocol.compression import COMPRESSIONS, DecompressionError, compress, decompress
 
-pytestmark = pytest.mark.quick
-
 PAYLOAD = b"ab" * 500
 COMPRESSED = [pytest.param(number, id=name) for name, number in COMPRESSIONS.items() if name != "none"]
 

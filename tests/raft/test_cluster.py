@@ -14,9 +14,8 @@ from penstock.raft.machine import MAX_COMMAND_BYTES
 from tests.raft.members import RETRY_S, WAIT_S, Ledger, Member, Members, settled
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
 
-
+@pytest.mark.long
 async def test_commands_from_every_node_are_applied_on_every_node_in_one_order(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         members = list(cluster.members.values())
@@ -31,7 +30,6 @@ async def test_commands_from_every_node_are_applied_on_every_node_in_one_order(t
         assert [members[0].ledger.commands[place] for place in places] == commands
 
 
-@pytest.mark.first
 async def test_a_new_leader_takes_over_and_the_old_one_comes_back(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         first = await cluster.leader()
@@ -52,6 +50,7 @@ async def test_a_new_leader_takes_over_and_the_old_one_comes_back(tmp_path: Path
         assert [term for _, term in changes] == sorted(term for _, term in changes)
 
 
+@pytest.mark.long
 async def test_all_stop_and_nothing_is_lost(tmp_path: Path) -> None:
     async with Members(tmp_path, snapshot_entries=20, snapshot_tail=3) as cluster:
         leader = await cluster.leader()
@@ -67,6 +66,7 @@ async def test_all_stop_and_nothing_is_lost(tmp_path: Path) -> None:
         assert cluster.applied(leader) == commands
 
 
+@pytest.mark.long
 async def test_all_come_back_at_other_addresses_and_nothing_is_lost(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         await cluster.submit(await cluster.leader(), b"before")
@@ -84,6 +84,7 @@ async def test_all_come_back_at_other_addresses_and_nothing_is_lost(tmp_path: Pa
         assert cluster.applied(last) == [b"before", b"after"]
 
 
+@pytest.mark.long
 async def test_the_address_that_all_know_comes_before_that_of_the_file(tmp_path: Path) -> None:
     config = RaftConfig(1, tmp_path, {2: "file:1", 3: "file:2"}, registered={2: "told:1"}.get)
     node = RaftNode(config, Ledger())
@@ -91,6 +92,7 @@ async def test_the_address_that_all_know_comes_before_that_of_the_file(tmp_path:
     assert [*node._newer_addresses(3)] == ["file:2"]
 
 
+@pytest.mark.long
 async def test_one_comes_back_at_an_address_that_only_itself_knows(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         moved = cluster.members[1]
@@ -102,6 +104,7 @@ async def test_one_comes_back_at_an_address_that_only_itself_knows(tmp_path: Pat
         assert cluster.applied(moved) == [b"before", b"after"]
 
 
+@pytest.mark.long
 async def test_a_follower_far_behind_gets_a_snapshot(tmp_path: Path) -> None:
     async with Members(tmp_path, snapshot_entries=20, snapshot_tail=0) as cluster:
         leader = await cluster.leader()
@@ -115,6 +118,7 @@ async def test_a_follower_far_behind_gets_a_snapshot(tmp_path: Path) -> None:
         assert cluster.applied(behind) == commands
 
 
+@pytest.mark.long
 async def test_an_observer_follows_becomes_a_voter_and_a_voter_leaves(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         gone, stays = cluster.members[1], cluster.members[2]
@@ -149,6 +153,7 @@ async def test_an_observer_follows_becomes_a_voter_and_a_voter_leaves(tmp_path: 
         assert cluster.applied(last) == [b"before", b"through the observer", b"with the new voter's vote"]
 
 
+@pytest.mark.long
 async def test_reading_goes_on_after_the_inbox_was_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("penstock.raft.cluster.INBOX_MESSAGES", 1)
     async with Members(tmp_path) as cluster:
@@ -158,6 +163,7 @@ async def test_reading_goes_on_after_the_inbox_was_full(tmp_path: Path, monkeypa
         assert cluster.applied(member) == commands
 
 
+@pytest.mark.long
 async def test_a_leader_does_not_remove_itself(tmp_path: Path) -> None:
     async with Members(tmp_path, count=1) as cluster:
         alone = await cluster.leader()
@@ -166,6 +172,7 @@ async def test_a_leader_does_not_remove_itself(tmp_path: Path) -> None:
             await alone.node.remove_voter(1, WAIT_S)
 
 
+@pytest.mark.long
 async def test_leadership_is_handed_over(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -173,6 +180,7 @@ async def test_leadership_is_handed_over(tmp_path: Path) -> None:
         await cluster.hand_over(next(n for n in cluster.members if n != leader.node_id))
 
 
+@pytest.mark.long
 async def test_without_a_majority_outcomes_are_refused_or_unknown(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         refused: list[bytes] = []
@@ -215,6 +223,7 @@ async def asked_to_hand_over(member: Member) -> None:
             return
 
 
+@pytest.mark.long
 async def test_too_large_a_command_is_refused_and_the_largest_passes(tmp_path: Path) -> None:
     async with Members(tmp_path) as cluster:
         follower = next(iter(cluster.members.values()))
@@ -225,6 +234,7 @@ async def test_too_large_a_command_is_refused_and_the_largest_passes(tmp_path: P
         assert sorted(cluster.applied(follower)) == commands
 
 
+@pytest.mark.long
 async def test_an_error_in_apply_stops_the_node_for_good(tmp_path: Path) -> None:
     async with Members(tmp_path, count=1) as cluster:
         leader = await cluster.leader()
@@ -243,6 +253,7 @@ async def test_an_error_in_apply_stops_the_node_for_good(tmp_path: Path) -> None
         assert not leader.node.is_leader
 
 
+@pytest.mark.long
 async def test_nothing_is_pickled_or_unpickled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Commands, snapshots, configuration changes, restart: pickle is never called."""
 
@@ -257,6 +268,7 @@ async def test_nothing_is_pickled_or_unpickled(tmp_path: Path, monkeypatch: pyte
     await test_all_stop_and_nothing_is_lost(tmp_path / "restart")
 
 
+@pytest.mark.long
 async def test_a_node_without_a_fitting_journal_does_not_start(tmp_path: Path) -> None:
     member = Member(1, tmp_path)
     member.format()

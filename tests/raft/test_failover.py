@@ -5,8 +5,6 @@ import pytest
 from penstock.raft.machine import REOPEN_S, TURN_S, PeerConnected, PeerDisconnected
 from tests.raft.metadata.small import Bench, Peer
 
-pytestmark = pytest.mark.quick
-
 STEP_S = 0.01
 
 

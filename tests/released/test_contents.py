@@ -46,12 +46,6 @@ from tests.released.releases import (
 )
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
-NIGHTLY = {"3a1e8e4", "bfca847"}
-"""Later records have the same formats and kinds of data, so continuous integration only opens these stores."""
-SERVED = [pytest.param(release, marks=pytest.mark.nightly) if release in NIGHTLY else release for release in LATER]
-
 
 def check(bootstrap: str, recorded: dict[str, Any]) -> None:
     found = contents.describe(bootstrap)
@@ -88,6 +82,7 @@ def check_that_the_tier_goes_on(cluster, admin, recorded):
     assert run(("backup", "verify", location)) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", LATER)
 def test_each_store_opens_with_all_logs_up_to_their_ends(release: str, tmp_path: Path) -> None:
     cluster, recorded = unpack(tmp_path, release), read(release, "data.json")
@@ -103,6 +98,7 @@ def test_each_store_opens_with_all_logs_up_to_their_ends(release: str, tmp_path:
         assert not [found for found in ends if found not in topics.values()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", SINCE_MIRRORS)
 def test_a_record_has_a_queue_and_a_mirror(release: str) -> None:
     recorded = read(release, "data.json")
@@ -110,7 +106,8 @@ def test_a_record_has_a_queue_and_a_mirror(release: str) -> None:
     assert recorded["mirror mirrored states live"]
 
 
-@pytest.mark.parametrize("release", SERVED)
+@pytest.mark.long
+@pytest.mark.parametrize("release", LATER)
 def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -> None:
     cluster, recorded = unpack(tmp_path, release), read(release, "data.json")
     index_files = key_contents.index_files(cluster)
@@ -145,7 +142,7 @@ def test_everything_is_there_and_writing_goes_on(release: str, tmp_path: Path) -
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", [pytest.param(LATER[0], marks=pytest.mark.first), *SERVED[1:]])
+@pytest.mark.parametrize("release", [LATER[0], *(pytest.param(one, marks=pytest.mark.long) for one in LATER[1:])])
 def test_the_backup_is_restored_whole(
     release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:

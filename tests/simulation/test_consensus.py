@@ -15,8 +15,6 @@ from tests.simulation.consensus.mutants import MUTANTS
 from tests.simulation.consensus.options import PROFILES, Options, profile_of
 from tests.simulation.consensus.world import World
 
-pytestmark = pytest.mark.long
-
 ROOT = Path(__file__).parents[2]
 CHUNK = 10
 QUICK_MUTANTS = (
@@ -35,19 +33,19 @@ FOUND = {
 """Seeds that showed a bug of the product when it was there."""
 
 
-@pytest.mark.parametrize(
-    "first", [pytest.param(0, marks=pytest.mark.first), pytest.param(CHUNK, marks=pytest.mark.nightly)]
-)
+@pytest.mark.parametrize("first", [0, pytest.param(CHUNK, marks=pytest.mark.nightly)])
 def test_worlds(first: int) -> None:
     for seed in range(first, first + CHUNK):
         assert run(seed).failure is None, f"replay: python -m tests.simulation.consensus --seeds {seed} --trace"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", FOUND)
 def test_seeds_that_found_something(seed: int) -> None:
     assert run(seed).failure is None
 
 
+@pytest.mark.long
 def test_each_profile_is_part_of_the_ordinary_runs() -> None:
     assert {profile_of(seed) for seed in range(10)} == set(PROFILES)
 
@@ -64,6 +62,7 @@ def test_a_seed_is_the_same_world_in_another_process() -> None:
     assert hashes("1") == hashes("77") == "\n".join(reversed(ours.splitlines()))
 
 
+@pytest.mark.long
 def test_a_plan_survives_json_and_runs_with_actions_left_out() -> None:
     plan = plan_of(103)
     assert from_json(json.loads(json.dumps(to_json(plan)))) == plan
@@ -74,6 +73,7 @@ def test_a_plan_survives_json_and_runs_with_actions_left_out() -> None:
     assert half.hash != whole.hash
 
 
+@pytest.mark.long
 @pytest.mark.deliberate_bug
 def test_a_failing_world_says_what_is_violated_and_records_its_steps() -> None:
     mutant = next(mutant for mutant in MUTANTS if mutant.name == "ForgetfulJournal")
@@ -83,6 +83,7 @@ def test_a_failing_world_says_what_is_violated_and_records_its_steps() -> None:
     assert result.lines
 
 
+@pytest.mark.long
 def test_the_journal_in_lmdb_holds_the_same(tmp_path: Path) -> None:
     for seed in (3, 9, 13):
         options = Options.of(seed, lmdb=tmp_path / str(seed), snapshot_entries=12, snapshot_tail=3, seconds=8.0)
@@ -98,5 +99,6 @@ def test_a_mutant_is_caught(name: str) -> None:
     assert caught(mutant, range(mutant.budget)) is not None
 
 
+@pytest.mark.long
 def test_mutants_have_names_of_their_own() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)

@@ -27,8 +27,6 @@ from penstock.storage.producers import ACCEPT, SequenceRefusal, check
 from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, new_log, new_store, options, settle
 
-pytestmark = pytest.mark.quick
-
 
 def written(base: int, producer: int, epoch: int = 0, sequence: int = 0, count: int = 1) -> LogBatch:
     """A batch of a transaction."""

@@ -11,8 +11,6 @@ import pytest
 from penstock.storage import Append, CommitFailedError, Committer, CreateLog, DropLog, Outcome, Store, Write, Writer
 from tests.storage.support import append, batch, key, new_log, new_store, settle
 
-pytestmark = pytest.mark.quick
-
 WAIT_S = 60
 
 

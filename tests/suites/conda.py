@@ -32,7 +32,7 @@ def run() -> list[Result]:
     installer = running.fetched([str(python), "-c", INSTALLER]).strip()
     kept = judge.result("keeps-grpcio", [] if installer == "conda" else [f"{installer} has replaced conda's grpcio"])
     report.unlink(missing_ok=True)
-    command = [sys.executable, "-m", "pytest", "--all-tiers", "--verbose", f"--junit-xml={report}", *TESTS]
+    command = [sys.executable, "-m", "pytest", "--verbose", f"--junit-xml={report}", *TESTS]
     code = running.run(command, PROJECT, log, TIMEOUT_S, {interpreter.VARIABLE: str(python)})
     return with_exit_code([kept, *(of_pytest(report.read_text()) if report.exists() else [])], code)
 

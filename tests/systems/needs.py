@@ -1,11 +1,11 @@
-"""Tests that cannot run everywhere, by the reason. selection.py skips them there. Entries are as in `tiers.is_in`.
+"""Tests that cannot run everywhere, by the reason. selection.py skips them there. Entries are as in `tests.entries`.
 
 A test may also say so by itself, with `skipif`.
 """
 
 import sys
 
-from tests import tiers
+from tests.entries import is_in
 
 LINUX = {
     "it reads /proc": (
@@ -61,4 +61,4 @@ def why_not_here(test: str) -> str | None:
     """Return why a test cannot run on this system. None: it can."""
     if sys.platform == "linux":
         return None
-    return next((f"needs Linux: {why}" for why, entries in LINUX.items() if tiers.is_in(test, entries)), None)
+    return next((f"needs Linux: {why}" for why, entries in LINUX.items() if is_in(test, entries)), None)

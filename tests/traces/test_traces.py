@@ -9,8 +9,6 @@ from tests.node.partitions.replication.mutants import MUTANTS, ReplicationMutant
 from tests.traces import record
 from tests.traces.player import ONLY_MUTANT, Trace, TraceError, all_traces, play, play_mutant
 
-pytestmark = pytest.mark.quick
-
 TRACES = all_traces()
 BY_NAME = {mutant.name: mutant for mutant in MUTANTS}
 PAIRS = [(name, mutant) for name, trace in TRACES.items() for mutant in trace.mutants]

@@ -1,11 +1,7 @@
 """The verdict about a run in which writers race for accounts."""
 
-import pytest
-
 from penstock.chaos.checker.verdict import Verdict
 from penstock.chaos.keys.checker import check
-
-pytestmark = pytest.mark.first
 
 WON, LOST = {"type": "ok", "partition": 0}, {"type": "fail", "error": "KEY_CHANGED"}
 

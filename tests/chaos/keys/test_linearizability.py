@@ -8,8 +8,6 @@ import pytest
 
 from penstock.chaos.keys.linearizability import ABSENT, Elsewhere, Get, History, Seen, Stored, Write, check
 
-pytestmark = pytest.mark.first
-
 A, B, GONE, C = Seen(0, 1, "a"), Seen(0, 4, "b"), Seen(0, 6, "gone", is_tombstone=True), Seen(0, 9, "c")
 STRAY = Seen(1, 2, "stray")
 LOG = [Stored(A, 10), Stored(B, 20), Stored(GONE, 30), Stored(C, 40)]

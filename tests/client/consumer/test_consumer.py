@@ -31,8 +31,6 @@ from penstock.v1.record_pb2 import RecordSet
 from tests.client.reference_server import Cluster
 from tests.waiting import until
 
-pytestmark = pytest.mark.quick
-
 P0, P1 = TopicPartition("orders", 0), TopicPartition("orders", 1)
 
 

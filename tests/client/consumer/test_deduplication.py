@@ -33,8 +33,6 @@ from penstock.client.consumer.marks import PURGE_EVERY
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.protocol.lineage import NO_LINEAGE, id_with_lineage
 
-pytestmark = pytest.mark.quick
-
 
 def record(offset: int, partition: int = 0, topic: str = "orders", **changes: object) -> Record:
     made = Record(topic, partition, offset, 1000 + offset, b"k", b"%d" % offset, (), 0)

@@ -19,8 +19,6 @@ from penstock.client.producer.accumulator import (
 from penstock.protocol.batch import NewRecord, build, parse, read, serialized_head
 from penstock.v1 import record_pb2 as pb
 
-pytestmark = pytest.mark.quick
-
 
 class Time:
     def __init__(self) -> None:

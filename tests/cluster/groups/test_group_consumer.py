@@ -36,8 +36,6 @@ from tests.cluster.groups.group_consuming import (
 from tests.names import new_name
 from tests.waiting import until
 
-pytestmark = pytest.mark.first
-
 
 @pytest.fixture(scope="module")
 def boot(calm_cluster: DevCluster) -> str:

@@ -28,8 +28,6 @@ from penstock.client.local.cluster import DevCluster
 from tests.names import new_name
 from tests.waiting import until
 
-pytestmark = pytest.mark.first
-
 GUIDE = Path(__file__).parents[3] / "docs" / "delivery.md"
 ALL_EXAMPLES = re.findall(r"^```python\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
 EXAMPLES = [example for example in ALL_EXAMPLES if "group=" in example]
@@ -337,7 +335,6 @@ def orders(boot: str) -> str:
     return boot
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("number", range(len(EXAMPLES)))
 def test_an_example_of_the_guide_runs(number: int, orders: str, tmp_path: Path) -> None:
     names: dict[str, object] = {"BOOTSTRAP": orders, "DIRECTORY": str(tmp_path)}

@@ -9,8 +9,6 @@ from penstock.client.local.cluster import DevCluster
 from tests.cluster.reading import controller_of, create_topic, leaders_of, read_all
 from tests.cluster.writing import Writer, check
 
-pytestmark = pytest.mark.long
-
 PARTITIONS = 6
 AFTER_FAULT = 300
 """Acknowledgements to wait for after the fault: the cluster takes writes again."""
@@ -43,7 +41,9 @@ async def kill_during_produce(cluster: DevCluster, role: str) -> None:
     check(writer, await read_all(cluster.bootstrap, topic))
 
 
-@pytest.mark.parametrize("role", [pytest.param("leader", marks=pytest.mark.quick), "follower", "controller", "all"])
+@pytest.mark.parametrize(
+    "role", ["leader", *(pytest.param(role, marks=pytest.mark.long) for role in ("follower", "controller", "all"))]
+)
 @pytest.mark.own_cluster
 async def test_kill_9_during_produce(cluster: DevCluster, role: str) -> None:
     await kill_during_produce(cluster, role)

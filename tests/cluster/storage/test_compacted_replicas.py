@@ -2,15 +2,11 @@
 
 from collections.abc import Callable
 
-import pytest
-
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic, read_all
 from tests.waiting import poll_until
-
-pytestmark = pytest.mark.quick
 
 KEYS = 10
 RECORDS = 200

@@ -25,8 +25,6 @@ from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic, healthy, leaders_of, read_all
 from tests.waiting import poll_until
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:
@@ -66,6 +64,7 @@ async def refusal_at(bootstrap: str, topic: str, offset: int) -> OffsetOutOfRang
     return None
 
 
+@pytest.mark.long
 @pytest.mark.own_cluster
 async def test_a_trim_inside_a_batch_is_exact_on_every_replica_and_under_the_next_leader(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
@@ -112,6 +111,7 @@ async def test_a_trim_inside_a_batch_is_exact_on_every_replica_and_under_the_nex
         assert await offsets(cluster.bootstrap, "trimmed") == [30]
 
 
+@pytest.mark.long
 @pytest.mark.own_cluster
 async def test_trimming_while_its_leader_is_killed(cluster: DevCluster) -> None:
     """The call outlives the leader: what it answers is true of the next one."""
@@ -130,6 +130,7 @@ async def test_trimming_while_its_leader_is_killed(cluster: DevCluster) -> None:
             await asyncio.to_thread(cluster.wait_serving)
 
 
+@pytest.mark.long
 async def test_a_trim_by_time_is_exact_to_the_record(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
         await create_topic(admin, "timed", 1)
@@ -156,6 +157,7 @@ async def test_a_trim_by_time_is_exact_to_the_record(cluster: DevCluster) -> Non
         assert await at(0) == (6, None)
 
 
+@pytest.mark.long
 async def test_append_time_is_what_consumers_and_lookups_see(cluster: DevCluster) -> None:
     began_ms = time.time_ns() // 1_000_000
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
@@ -183,7 +185,6 @@ async def test_append_time_is_what_consumers_and_lookups_see(cluster: DevCluster
             assert (found.offset, found.timestamp_ms) == expected, stamp
 
 
-@pytest.mark.first
 async def test_retention_changes_on_a_live_topic_and_followers_follow(cluster: DevCluster) -> None:
     async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
         await create_topic(admin, "kept", 1)
@@ -232,6 +233,7 @@ async def publish(bootstrap: str, topic: str, request_id: str) -> int:
     return response.records[0].offset
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loses_disk", [True, False])
 @pytest.mark.own_cluster
 async def test_a_replica_that_comes_late_begins_at_the_trimmed_log_and_knows_its_producers(

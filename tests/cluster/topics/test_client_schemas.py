@@ -33,8 +33,6 @@ from penstock.client.local.cluster import DevCluster
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from tests.commands import Result, run_command, run_process_async
 
-pytestmark = pytest.mark.first
-
 WAIT_S = 60.0
 
 

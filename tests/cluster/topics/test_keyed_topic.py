@@ -36,8 +36,6 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.key_service_pb2 import AppendToKeyRequest, GetKeysRequest
 from tests.commands import Commands
 
-pytestmark = pytest.mark.long
-
 PARTITIONS = 3
 
 
@@ -72,7 +70,6 @@ def name(bootstrap: str) -> str:
         return admin.create_topic(f"keyed-{os.urandom(4).hex()}", PARTITIONS, config={"key_index": True}).name
 
 
-@pytest.mark.first
 async def test_a_key_is_created_changed_and_deleted(bootstrap: str, name: str) -> None:
     async with KeyedTopic(bootstrap, name) as topic:
         assert await topic.get(b"a") is None
@@ -91,6 +88,7 @@ async def test_a_key_is_created_changed_and_deleted(bootstrap: str, name: str) -
         assert [record.value async for record in topic.history(b"a", second.offset)] == [b"two", None]
 
 
+@pytest.mark.long
 async def test_any_number_of_keys_and_records_come_in_order(bootstrap: str, name: str) -> None:
     values = {b"%d" % number: b"v%d" % number for number in range(2_100)}
     values |= {b"large-%d" % number: bytes([number]) * 900_000 for number in range(7)}
@@ -107,6 +105,7 @@ async def test_any_number_of_keys_and_records_come_in_order(bootstrap: str, name
         assert [record.value for record in twin.history(b"busy")] == values
 
 
+@pytest.mark.long
 async def test_a_history_does_not_go_on_behind_deleted_records(bootstrap: str, name: str) -> None:
     async with Admin(bootstrap) as admin, KeyedTopic(bootstrap, name) as topic:
         first, *_ = await topic.append(b"a", [b"0", b"1", b"2"], expected_offset=None)
@@ -117,6 +116,7 @@ async def test_a_history_does_not_go_on_behind_deleted_records(bootstrap: str, n
             assert [record.value async for record in topic.history(b"a", start)] == [b"2"]
 
 
+@pytest.mark.long
 async def test_a_huge_key_is_refused(bootstrap: str, name: str) -> None:
     async with KeyedTopic(bootstrap, name) as topic:
         for call in (topic.get(bytes(1 << 20)), topic.append(bytes(1 << 20), [b""], expected_offset=None)):
@@ -124,6 +124,7 @@ async def test_a_huge_key_is_refused(bootstrap: str, name: str) -> None:
                 await call
 
 
+@pytest.mark.long
 async def test_an_append_that_has_only_waited_has_had_no_effect(bootstrap: str, name: str) -> None:
     async with (
         Producer(bootstrap, transactional_id=name) as producer,
@@ -139,6 +140,7 @@ async def test_an_append_that_has_only_waited_has_had_no_effect(bootstrap: str, 
             outcomes.append(refusal.value.reason)
 
 
+@pytest.mark.long
 async def test_a_key_in_other_partitions_is_found_or_refused(bootstrap: str, name: str) -> None:
     home = partition_of(b"a", PARTITIONS)
     other = (home + 1) % PARTITIONS
@@ -155,6 +157,7 @@ async def test_a_key_in_other_partitions_is_found_or_refused(bootstrap: str, nam
         assert [record.value async for record in topic.history(b"a", partition=other)] == [b"stray", b"next"]
 
 
+@pytest.mark.long
 async def test_a_missing_topic_or_index_is_named(bootstrap: str) -> None:
     async with Admin(bootstrap) as admin, KeyedTopic(bootstrap, "later") as topic:
         with pytest.raises(UnknownTopicError):
@@ -166,6 +169,7 @@ async def test_a_missing_topic_or_index_is_named(bootstrap: str) -> None:
         assert await topic.get(b"a") is None
 
 
+@pytest.mark.long
 async def test_calls_go_to_the_leader_of_the_key(calm_cluster: DevCluster, name: str, monkeypatch) -> None:
     attempt, asked = RetryingCaller._attempt, []
 
@@ -204,6 +208,7 @@ def break_first_append(monkeypatch, meanwhile: Callable[[], Awaitable[object]], 
     monkeypatch.setattr(RetryingCaller, "_attempt", breaking)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("exists", "arrives", "error"),
     [(True, True, None), (False, True, None), (True, False, KeyChangedError), (False, False, OutcomeUnknownError)],
@@ -220,6 +225,7 @@ async def test_a_lost_answer_is_never_a_false_conflict(bootstrap, name, monkeypa
         assert (type(outcome), own) == (error, [])
 
 
+@pytest.mark.long
 async def test_another_client_can_repeat_an_append_with_its_id(bootstrap: str, name: str) -> None:
     results = []
     for _ in range(2):
@@ -228,6 +234,7 @@ async def test_another_client_can_repeat_an_append_with_its_id(bootstrap: str, n
     assert [(one.offset, one.duplicate) for one in results] == [(0, False), (0, True)]
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 def test_a_blocking_client_goes_on_in_a_forked_child(bootstrap: str, name: str) -> None:
     with blocking.KeyedTopic(bootstrap, name) as topic:
@@ -247,6 +254,7 @@ async def subjects_of(admin: Admin, topic: str) -> list[tuple[str, int]]:
     return [(one.subject, len(one.versions)) for one in (await admin.list_subjects(topic)).subjects]
 
 
+@pytest.mark.long
 async def test_only_an_append_registers_schemas(bootstrap: str, name: str) -> None:
     schemas: dict[str, Any] = {"key_schema": Customer, "value_schema": Address}
     async with Admin(bootstrap) as admin, KeyedTopic(bootstrap, name, **schemas) as topic:
@@ -264,6 +272,7 @@ async def test_only_an_append_registers_schemas(bootstrap: str, name: str) -> No
             await wrong.get(Customer(1))
 
 
+@pytest.mark.long
 async def test_a_key_of_another_version_is_never_missed(bootstrap: str, name: str) -> None:
     async with (
         Admin(bootstrap) as admin,
@@ -285,6 +294,7 @@ async def test_a_key_of_another_version_is_never_missed(bootstrap: str, name: st
                 await call
 
 
+@pytest.mark.long
 async def test_records_whose_keys_have_no_subject_are_not_taken_for_absent(bootstrap: str, name: str) -> None:
     async with Producer(bootstrap) as producer, KeyedTopic(bootstrap, name, key_schema=Customer) as topic:
         await producer.send_and_wait(name, b"copied", key=b"\0\0\0\0\1\2")
@@ -295,6 +305,7 @@ async def test_records_whose_keys_have_no_subject_are_not_taken_for_absent(boots
 # ---- The command
 
 
+@pytest.mark.long
 def test_get_prints_as_consume_does(bootstrap: str, name: str, capfd) -> None:
     penstock = Commands(capfd, bootstrap)
     with blocking.KeyedTopic(bootstrap, name) as topic:
@@ -312,6 +323,7 @@ def test_get_prints_as_consume_does(bootstrap: str, name: str, capfd) -> None:
     assert "it is not hex" in penstock.refusal("get", name, "x", "--key-encoding", "hex", code=2)
 
 
+@pytest.mark.long
 def test_get_encodes_the_key_with_its_only_schema(bootstrap: str, name: str, capfd) -> None:
     penstock = Commands(capfd, bootstrap)
     with blocking.KeyedTopic(bootstrap, name, key_schema=Customer, value_schema=Address) as topic:
@@ -325,6 +337,7 @@ def test_get_encodes_the_key_with_its_only_schema(bootstrap: str, name: str, cap
     assert "have 2 schemas" in penstock.refusal("get", name, '{"number": 1}')
 
 
+@pytest.mark.long
 def test_get_says_how_to_turn_the_index_on(bootstrap: str, capfd) -> None:
     penstock = Commands(capfd, bootstrap)
     penstock.run("topic", "create", "plain")

@@ -24,8 +24,6 @@ from penstock.client.local.cluster import DevCluster
 from tests.names import new_name
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
-
 PARTITIONS = 3
 
 
@@ -56,7 +54,6 @@ def boot(calm_cluster: DevCluster) -> str:
     return calm_cluster.bootstrap
 
 
-@pytest.mark.first
 async def test_partitions_show_a_transaction_together_or_not_at_all(boot: str) -> None:
     name = await topic(boot)
     async with Producer(boot, transactional_id=new_name("id")) as producer:
@@ -91,7 +88,6 @@ async def copy(boot: str, source: str, target: str, group: str, transactional_id
     return ends
 
 
-@pytest.mark.first
 async def test_what_is_read_is_written_once_while_members_come_and_go(boot: str) -> None:
     source, target, group = await topic(boot, records=200), await topic(boot), new_name("group")
     everything = Counter(await read(boot, source))
@@ -106,6 +102,7 @@ async def test_what_is_read_is_written_once_while_members_come_and_go(boot: str)
     assert Counter(found) == Counter(await read(boot, target)) == everything
 
 
+@pytest.mark.long
 async def test_after_an_abort_the_same_records_come_again(boot: str) -> None:
     source, target, group = await topic(boot, records=5), await topic(boot), new_name("group")
     producer = Producer(boot, transactional_id=new_name("id"))
@@ -136,6 +133,7 @@ async def test_after_an_abort_the_same_records_come_again(boot: str) -> None:
     assert Counter(await read(boot, target)) == Counter(again)
 
 
+@pytest.mark.long
 async def test_the_last_instance_keeps_the_id(boot: str) -> None:
     name, transactional_id = await topic(boot), new_name("id")
     async with Producer(boot, transactional_id=transactional_id) as former:
@@ -151,6 +149,7 @@ async def test_the_last_instance_keeps_the_id(boot: str) -> None:
     assert await read(boot, name) == [b"new"]
 
 
+@pytest.mark.long
 async def test_a_transaction_that_is_open_for_too_long_is_aborted_and_says_so(boot: str) -> None:
     name = await topic(boot)
     async with Producer(boot, transactional_id=new_name("id"), transaction_timeout_ms=300) as producer:
@@ -175,6 +174,7 @@ async def is_ended(boot: str, name: str) -> bool:
         return stable == await admin.list_offsets(name, "latest", isolation="read_uncommitted")
 
 
+@pytest.mark.long
 async def test_a_topic_that_is_deleted_in_the_middle_holds_up_nothing(boot: str) -> None:
     name, gone = await topic(boot), await topic(boot)
     async with Producer(boot, transactional_id=new_name("id")) as producer, Admin(boot) as admin:
@@ -193,6 +193,7 @@ async def test_a_topic_that_is_deleted_in_the_middle_holds_up_nothing(boot: str)
     assert await read(boot, name) == [b"c"]
 
 
+@pytest.mark.long
 async def test_offsets_of_a_lost_partition_abort(boot: str) -> None:
     """Another member reads its records again, so what was written for them must not be seen."""
     source, target, group = await topic(boot, records=3), await topic(boot), new_name("group")
@@ -215,6 +216,7 @@ async def test_offsets_of_a_lost_partition_abort(boot: str) -> None:
     assert await read(boot, target) == []
 
 
+@pytest.mark.long
 def test_the_blocking_clients_do_the_same(boot: str) -> None:
     """Also by iterating, which takes records ahead."""
     source, target = asyncio.run(topic(boot, records=20)), asyncio.run(topic(boot))
@@ -241,6 +243,7 @@ def test_the_blocking_clients_do_the_same(boot: str) -> None:
     assert Counter(asyncio.run(read(boot, target))) == Counter(asyncio.run(read(boot, source)))
 
 
+@pytest.mark.long
 async def test_killed_nodes_tear_nothing(start_cluster: Callable[..., DevCluster]) -> None:
     """Leaders, coordinators and the controller are killed one after the other while pairs are written."""
     cluster = start_cluster()

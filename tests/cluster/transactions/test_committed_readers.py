@@ -17,8 +17,6 @@ from tests.commands import Commands
 from tests.names import new_name
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
-
 RECORDS_END, STABLE, LOG_END = 5, 8, 10
 """Those of the fixture `held`."""
 
@@ -98,7 +96,6 @@ async def read_to_the_end(consumer: Consumer) -> list[bytes]:
     return values
 
 
-@pytest.mark.first
 async def test_consumers_get_committed_records_and_admin_has_their_ends(held: Ledger, monkeypatch) -> None:
     monkeypatch.setattr(runtime, "FIRST_WAIT_MS", 1)
 
@@ -120,6 +117,7 @@ async def test_consumers_get_committed_records_and_admin_has_their_ends(held: Le
         assert await read_to_the_end(consumer) == await read_to_the_end(follower) == [b"open", b"behind"]
 
 
+@pytest.mark.long
 async def test_the_end_waits_once_for_an_open_transaction_and_says_what_stays_held_back(
     held: Ledger, monkeypatch, caplog
 ) -> None:
@@ -136,6 +134,7 @@ async def test_the_end_waits_once_for_an_open_transaction_and_says_what_stays_he
         assert "holds back" not in caplog.text
 
 
+@pytest.mark.long
 async def test_a_new_group_is_moved_to_the_end_of_the_topics_that_are_named(held: Ledger, capsys) -> None:
     penstock = Commands(capsys, held.boot)
 
@@ -149,6 +148,7 @@ async def test_a_new_group_is_moved_to_the_end_of_the_topics_that_are_named(held
     assert (await held.admin.group_offsets(held.name))[held.partition].offset == STABLE
 
 
+@pytest.mark.long
 async def test_the_lag_counts_the_records_that_will_come(held: Ledger) -> None:
     async with held.consumer() as consumer:
         for left in (3, 2, 1):
@@ -161,6 +161,7 @@ async def test_the_lag_counts_the_records_that_will_come(held: Ledger) -> None:
         assert await consumer.lag() == {held.partition: 4}
 
 
+@pytest.mark.long
 async def test_a_reader_at_the_end_can_append_at_its_position(ledger: Ledger) -> None:
     await ledger.write(b"a", commit=True)
     async with ledger.consumer() as consumer:
@@ -171,6 +172,7 @@ async def test_a_reader_at_the_end_can_append_at_its_position(ledger: Ledger) ->
     assert written.offset == 2
 
 
+@pytest.mark.long
 async def test_a_poll_is_not_empty_while_records_follow_aborted_ones(ledger: Ledger) -> None:
     for _ in range(3):
         await ledger.write(bytes(100_000), commit=False)
@@ -179,6 +181,7 @@ async def test_a_poll_is_not_empty_while_records_follow_aborted_ones(ledger: Led
         assert [record.value for record in await consumer.poll(timeout=60)] == [b"last"]
 
 
+@pytest.mark.long
 async def test_a_group_that_is_held_back_has_no_lag_and_shows_why(held: Ledger, capsys) -> None:
     penstock, group = Commands(capsys, held.boot), held.name
     for committed, lag, end in ((3, 5, RECORDS_END), (RECORDS_END, 0, RECORDS_END), (STABLE, 0, STABLE)):
@@ -192,12 +195,14 @@ async def test_a_group_that_is_held_back_has_no_lag_and_shows_why(held: Ledger, 
     assert [(one["name"], one["at_most"]) for one in trim["affected"]["losses"]] == [(group, 2)]
 
 
+@pytest.mark.long
 async def test_a_group_is_not_moved_past_an_open_transaction(held: Ledger) -> None:
     await held.admin.alter_offsets(held.name, {held.partition: 0})
     for to, offset in (("latest", STABLE), ("latest-1", STABLE - 1), (Timestamp(2**50), STABLE)):
         assert [one.offset for one in await held.admin.reset_offsets(held.name, to)] == [offset]
 
 
+@pytest.mark.long
 async def test_subscribe_gives_committed_records_and_says_if_some_are_held_back(held: Ledger) -> None:
     alone, in_group, uncommitted, again = [], [], [], []
     member = {"group": held.name, "auto_acknowledge": True}

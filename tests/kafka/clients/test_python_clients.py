@@ -18,11 +18,11 @@ RECORDS = [
     Sent(b"", b"", (("grün", b"\xff"),), 1_700_000_000_002),
     *(Sent(b"%d" % number, b"x" * number, (), 1_700_000_001_000 + number) for number in range(2_000)),
 ]
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:::kafka")]
+pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
 
 
 @pytest.mark.parametrize(
-    "writer", [pytest.param(name, marks=pytest.mark.first if name in PLAIN_WRITERS else ()) for name in WRITERS]
+    "writer", [pytest.param(name, marks=() if name in PLAIN_WRITERS else pytest.mark.long) for name in WRITERS]
 )
 def test_what_one_writes_all_read(kafka, writer):
     topic = "from-" + writer.replace(" ", "-")
@@ -34,6 +34,7 @@ def test_what_one_writes_all_read(kafka, writer):
         assert read(kafka.bootstrap, topic, len(RECORDS)) == RECORDS, name
 
 
+@pytest.mark.long
 def test_append_times_reach_kafkas_clients(kafka):
     create(kafka.bootstrap, "appended", **{"message.timestamp.type": "LogAppendTime"})
     WRITERS["confluent"](kafka.bootstrap, "appended", RECORDS[:3])
@@ -43,6 +44,7 @@ def test_append_times_reach_kafkas_clients(kafka):
     assert min(record.timestamp_ms for record in found) > 1_750_000_000_000
 
 
+@pytest.mark.long
 async def test_the_list_of_clients_has_those_of_both_protocols(kafka, capsys):
     """Both write until a list shows what they write."""
     create(kafka.bootstrap, "listed")

@@ -77,8 +77,6 @@ from penstock.protocol.reasons import Outcome, Reason
 from penstock.raft.metadata.command import KAFKA_LEVEL
 from tests.node.coordinators.group.membership.metadata import metadata
 
-pytestmark = pytest.mark.quick
-
 IMAGE = metadata(t=1).image
 TOPIC_ID = IMAGE.topic_ids["t"]
 OFFSET = OffsetCommitRequestPartition(0, 0)

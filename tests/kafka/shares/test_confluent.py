@@ -4,13 +4,10 @@ import asyncio
 import time
 from collections import Counter
 
-import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from penstock.protocol.limits import UNSETTLED_REASON
 from tests.cluster.queues.queueing import AGAIN, PATIENCE_S, raw_queue, seconds
-
-pytestmark = pytest.mark.first
 
 
 def share_consumer(kafka, queue, **settings):

@@ -16,8 +16,6 @@ from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.v1 import schema_service_pb2 as v1
 from tests.node.schemas.schema_node import INT, LONG, STRING, SchemaNode, record
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 def node() -> SchemaNode:

@@ -9,8 +9,6 @@ from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World, id16
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 def world() -> World:

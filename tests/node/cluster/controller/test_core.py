@@ -15,8 +15,6 @@ from penstock.raft.metadata.image import NO_LEADER
 from tests.node.cluster.controller.controller_run import HEARTBEAT_MS, PREFERRED_MS, SESSION_MS, ControllerRun
 from tests.raft.metadata.metadata_world import UUID, World, id16
 
-pytestmark = pytest.mark.quick
-
 OK, REGISTER = controller.HEARTBEAT_STATUS_OK, controller.HEARTBEAT_STATUS_REGISTER
 
 

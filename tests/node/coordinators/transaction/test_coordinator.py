@@ -38,8 +38,6 @@ from tests.mutation import Edit
 from tests.node.coordinators.transaction.played_partition import PlayedPartition
 from tests.waiting import spin_until
 
-pytestmark = pytest.mark.quick
-
 TRANSACTIONS, ORDERS = bytes(15) + b"x", bytes(15) + b"o"
 KEY = PartitionKey(TRANSACTIONS, 3)
 P0, P1, GROUP = PartitionKey(ORDERS, 0), PartitionKey(ORDERS, 1), TransactionGroupParticipant("billing")

@@ -35,8 +35,6 @@ from penstock.v1 import common_pb2
 from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, read_all, request_of, send
 from tests.waiting import until
 
-pytestmark = pytest.mark.quick
-
 UNCOMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
 
 

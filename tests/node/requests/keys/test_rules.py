@@ -22,8 +22,6 @@ from tests.node.partitions.keys.indexed import batch_request, simulated
 from tests.node.partitions.replica import KEY, Replica
 from tests.node.requests.keys.keyed_node import TRANSACTIONS, KeyedNode, following, waiting
 
-pytestmark = pytest.mark.long
-
 TRANSACTION, OTHER_TRANSACTION = TransactionKey(7, 0), TransactionKey(8, 0)
 
 
@@ -49,7 +47,6 @@ def successor_of(node, mark):
 # ---- rule 127
 
 
-@pytest.mark.first
 @in_virtual_time
 async def test_rule_127_a_new_leader_answers_only_when_it_knows_what_is_committed():
     former = with_old_value()
@@ -60,6 +57,7 @@ async def test_rule_127_a_new_leader_answers_only_when_it_knows_what_is_committe
     assert (await latest, await history, (await append).metadata["offset"]) == (b"new", [b"old", b"new"], "1")
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_127_a_read_waits_for_what_the_leader_alone_has_acknowledged_and_for_no_other_write():
     node = with_old_value()
@@ -74,6 +72,7 @@ async def test_rule_127_a_read_waits_for_what_the_leader_alone_has_acknowledged_
     assert await read == b"acknowledged"
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_127_a_caller_hears_the_cause_before_its_deadline():
     node = successor_of(with_old_value(), mark=0)
@@ -86,6 +85,7 @@ async def test_rule_127_a_caller_hears_the_cause_before_its_deadline():
 # ---- rule 128
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_silent", [False, True])
 @pytest.mark.parametrize("has_controller", [False, True])
 @in_virtual_time
@@ -98,6 +98,7 @@ async def test_rule_128_a_replaced_leader_tells_no_value_and_no_conflict(is_sile
         assert (await refusal(call(node))).reason in {Reason.NOT_LEADER, Reason.LEADER_NOT_AVAILABLE}
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_128_an_answer_from_before_a_call_does_not_confirm_it():
     node = with_old_value()
@@ -110,6 +111,7 @@ async def test_rule_128_an_answer_from_before_a_call_does_not_confirm_it():
     assert (await first, (await second).reason) == ([b"old"], Reason.NOT_LEADER)
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_128_followers_confirm_without_a_controller_and_the_metadata_without_a_follower():
     node = with_old_value()
@@ -122,6 +124,7 @@ async def test_rule_128_followers_confirm_without_a_controller_and_the_metadata_
     assert loop_s() - began_s < confirmation.SILENT_S
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_128_only_a_follower_of_this_very_epoch_confirms():
     node = with_old_value()
@@ -131,6 +134,7 @@ async def test_rule_128_only_a_follower_of_this_very_epoch_confirms():
         assert (await refusal(node.get(b"k"))).reason is Reason.LEADER_NOT_AVAILABLE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("elr", "is_unclean", "is_asked"), [({2}, False, True), (set(), True, True), (set(), False, False)]
 )
@@ -148,6 +152,7 @@ async def test_rule_128_all_are_asked_who_may_lead_next(elr, is_unclean, is_aske
     assert (confirmation.METHOD in node.calls) is is_asked
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_128_a_round_that_reaches_all_replicas_brings_the_confirmations():
     node = KeyedNode(partitions=2)
@@ -162,6 +167,7 @@ async def test_rule_128_a_round_that_reaches_all_replicas_brings_the_confirmatio
     assert (await refusal(node.get(b"k"))).reason is Reason.NOT_LEADER
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_callers_share_their_internal_calls():
     node = KeyedNode()
@@ -174,6 +180,7 @@ async def test_callers_share_their_internal_calls():
 # ---- rule 129
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("removal", ["compaction", "retention"])
 @pytest.mark.parametrize("call", ["get", "history", "append"])
 @in_virtual_time
@@ -198,6 +205,7 @@ async def test_rule_129_a_record_that_goes_during_the_lookup_is_not_taken_for_ab
         assert await getattr(node, call)(b"k") in (b"new", [b"new"])
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_a_history_from_the_end_is_empty_and_from_beyond_it_is_refused():
     node = with_old_value()
@@ -208,6 +216,7 @@ async def test_a_history_from_the_end_is_empty_and_from_beyond_it_is_refused():
     assert (await refusal(node.page(b"k", range(2, 9), 100))).outcome is Outcome.RETRIABLE
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_a_history_notices_a_trim_during_its_lookup():
     node = with_old_value()
@@ -224,6 +233,7 @@ async def test_a_history_notices_a_trim_during_its_lookup():
     assert len((await node.page(b"k", range(3, 10), 100, newest_first=True))[0]) == 4
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_129_an_index_that_has_dropped_the_old_entry_does_not_make_the_key_absent():
     node = with_old_value()
@@ -242,6 +252,7 @@ async def test_rule_129_an_index_that_has_dropped_the_old_entry_does_not_make_th
         assert await node.get(b"k") == b"new"
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_129_no_cached_batch_brings_a_deleted_key_back():
     node = with_old_value()
@@ -254,6 +265,7 @@ async def test_rule_129_no_cached_batch_brings_a_deleted_key_back():
     assert (await node.get(b"k"), await node.history(b"k")) == (None, [])
 
 
+@pytest.mark.long
 def test_the_cache_keeps_the_batches_that_were_used_last():
     def opened(offset):
         request = batch_request([(b"k", b"v")] * 2)
@@ -270,6 +282,7 @@ def test_the_cache_keeps_the_batches_that_were_used_last():
 # ---- rule 130
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_130_an_open_transaction_is_left_out_and_a_commit_is_seen_before_its_marker():
     node = with_old_value()
@@ -280,6 +293,7 @@ async def test_rule_130_an_open_transaction_is_left_out_and_a_commit_is_seen_bef
     assert (await node.get(b"k"), await node.history(b"k")) == (b"new", [b"old", b"new"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("committed", [False, True])
 @in_virtual_time
 async def test_rule_130_a_transaction_that_has_ended_meanwhile_counts_by_its_marker(committed):
@@ -289,6 +303,7 @@ async def test_rule_130_a_transaction_that_has_ended_meanwhile_counts_by_its_mar
     assert await node.get(b"k") == (b"new" if committed else b"old")
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_130_a_commit_after_the_view_shows_all_records_of_the_transaction():
     node = with_old_value()
@@ -297,6 +312,7 @@ async def test_rule_130_a_commit_after_the_view_shows_all_records_of_the_transac
     assert await node.history(b"k") == [b"old", b"1", b"2"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("replaced", [KEY, TRANSACTIONS])
 @in_virtual_time
 async def test_rule_130_neither_a_replaced_coordinator_nor_a_replaced_leader_leaves_a_transaction_out(replaced):
@@ -306,6 +322,7 @@ async def test_rule_130_neither_a_replaced_coordinator_nor_a_replaced_leader_lea
     assert (await refusal(node.history(b"k"))).reason in {Reason.NOT_LEADER, Reason.KEY_NOT_READY}
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_130_an_abort_counts_only_when_its_marker_is_committed():
     node = with_old_value()
@@ -317,6 +334,7 @@ async def test_rule_130_an_abort_counts_only_when_its_marker_is_committed():
     assert await node.get(b"k") == b"new"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_new_leader", [False, True])
 @in_virtual_time
 async def test_rule_130_aborted_records_stay_hidden(is_new_leader):
@@ -334,6 +352,7 @@ async def test_rule_130_aborted_records_stay_hidden(is_new_leader):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("committed", [False, True])
 @in_virtual_time
 async def test_rule_130_a_history_does_not_pass_an_open_record(committed):
@@ -348,6 +367,7 @@ async def test_rule_130_a_history_does_not_pass_an_open_record(committed):
     assert await history == [b"old", *[b"open"] * committed, b"later"]
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_a_history_does_not_wait_for_transactions_that_write_later():
     node = with_old_value()
@@ -360,6 +380,7 @@ async def test_a_history_does_not_wait_for_transactions_that_write_later():
     assert await history == [b"old", b"first", b"acknowledged"]
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_a_full_page_ends_before_an_open_record():
     node = with_old_value()
@@ -369,6 +390,7 @@ async def test_a_full_page_ends_before_an_open_record():
     assert await node.page(b"k", rest, 1) == ([], range(0))
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_histories_that_wait_for_their_end_keep_no_place(monkeypatch):
     monkeypatch.setattr(leader_reads, "SINGLE_READS", 2)
@@ -382,6 +404,7 @@ async def test_histories_that_wait_for_their_end_keep_no_place(monkeypatch):
     await asyncio.gather(*held)
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_a_key_whose_coordinator_is_gone_holds_up_no_other():
     node = with_old_value()
@@ -394,6 +417,7 @@ async def test_a_key_whose_coordinator_is_gone_holds_up_no_other():
     assert "transaction of producer 7" in (await slow).message
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_many_aborted_records_of_a_key_are_passed_only_once():
     node = with_old_value()
@@ -417,6 +441,7 @@ async def test_many_aborted_records_of_a_key_are_passed_only_once():
     assert await node.get(b"k") == b"new"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kafka", [False, True])
 @pytest.mark.parametrize("newest_first", [False, True])
 @in_virtual_time
@@ -436,7 +461,6 @@ async def test_pages_have_each_record_once(kafka, newest_first):
 # ---- rule 131
 
 
-@pytest.mark.first
 @in_virtual_time
 async def test_rule_131_of_racing_appends_one_wins_and_the_others_hear_of_it_once_it_is_committed():
     node = with_old_value()
@@ -451,6 +475,7 @@ async def test_rule_131_of_racing_appends_one_wins_and_the_others_hear_of_it_onc
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kafka", [False, True])
 @pytest.mark.parametrize("filler", [0, 2 * led_log.IN_LOOP_BYTES])
 @in_virtual_time
@@ -466,6 +491,7 @@ async def test_rule_131_an_uncommitted_record_of_any_producer_keeps_an_append_ou
     assert ((await append).metadata["offset"], (await free).base_offset) == ("2", 3)
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_131_a_record_that_a_failed_write_cuts_off_is_no_conflict():
     node = with_old_value()
@@ -479,6 +505,7 @@ async def test_rule_131_a_record_that_a_failed_write_cuts_off_is_no_conflict():
     assert ((await append).base_offset, await node.history(b"k")) == (1, [b"old", b"new"])
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_131_a_retry_gets_the_first_result_whether_it_comes_with_before_or_after_the_commit():
     node = with_old_value()
@@ -491,6 +518,7 @@ async def test_rule_131_a_retry_gets_the_first_result_whether_it_comes_with_befo
     assert sorted((one.base_offset, one.duplicate) for one in results) == [(1, False)] + [(1, True)] * 3
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_rule_131_a_retry_whose_original_is_committed_during_its_lookup_is_no_conflict():
     node = with_old_value()
@@ -504,6 +532,7 @@ async def test_rule_131_a_retry_whose_original_is_committed_during_its_lookup_is
     assert result == AppendToKeyResponse(base_offset=3, duplicate=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("committed", [False, True])
 @in_virtual_time
 async def test_rule_131_an_append_waits_for_the_end_of_a_transaction_with_its_key(committed):
@@ -517,6 +546,7 @@ async def test_rule_131_an_append_waits_for_the_end_of_a_transaction_with_its_ke
     assert (await append).base_offset == 3
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_an_append_does_not_spin_while_the_index_cannot_go_on(monkeypatch):
     node, views, view = with_old_value(), [], led_log.LedLog.view
@@ -534,6 +564,7 @@ async def test_an_append_does_not_spin_while_the_index_cannot_go_on(monkeypatch)
     assert (error.reason, "the store is full" in error.message) == (Reason.KEY_NOT_READY, True)
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_an_append_whose_caller_has_left_or_whose_topic_has_closed_is_not_made():
     node = with_old_value()
@@ -546,6 +577,7 @@ async def test_an_append_whose_caller_has_left_or_whose_topic_has_closed_is_not_
     assert ((await closed).reason, node.partition.log_end_offset) == (Reason.RECORD_TOO_LARGE, 3)
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_appends_that_wait_have_a_limit():
     node = with_old_value()
@@ -554,6 +586,7 @@ async def test_appends_that_wait_have_a_limit():
     assert (await refusal(node.append_if(b"k", 0, bytes(7 << 20)))).reason is Reason.OVERLOADED
 
 
+@pytest.mark.long
 @in_virtual_time
 async def test_a_topic_that_is_being_restored_is_not_read():
     node = with_old_value()

@@ -31,8 +31,6 @@ from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
 from tests.node.requests.locators import lone_locator
 
-pytestmark = pytest.mark.quick
-
 TOPIC = b"t" * 16
 HERE, LEADER = 1, 2
 INFO = PartitionInfo(0, (LEADER,), (LEADER,), (), LEADER, 0, 0, 1)

@@ -8,8 +8,6 @@ from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.core_driver import SESSION_MS, CoreDriver, commit_reasons, reason_of
 from tests.node.coordinators.group.membership.metadata import LIMITS, parts
 
-pytestmark = pytest.mark.quick
-
 # ---- joining and sharing
 
 
