@@ -1,4 +1,4 @@
-# Everything runs from a virtual environment of its own (.venv); nothing else is needed than Python 3.14+ and make.
+# Everything runs from a virtual environment of its own (.venv); nothing else is needed than Python 3.15+ and make.
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -17,7 +17,7 @@ PIP := 'pip>=25'
 FAILED = { echo "The installation failed; the reason is above. If it is the network, repeat the command when there is one." >&2; exit 1; }
 
 define ENVIRONMENT
-@test -e $(BIN)/activate || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "Penstock needs Python 3.14 or newer; $(PYTHON) is older. Try: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
+@test -e $(BIN)/activate || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' || { echo "Penstock needs Python 3.15 or newer; $(PYTHON) is older. Try: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
 @test -e $(BIN)/activate || $(PYTHON) -m venv --without-pip $(VENV)
 @$(UV) pip install --help 2>/dev/null | grep -q -e --build-constraints || { \
 	echo "fetching uv, which installs the rest"; \
@@ -47,7 +47,7 @@ $(VENV)/.installed-%: $(INSTALLED)
 
 lock: ## renew requirements.lock: the newest versions that pyproject.toml allows
 	$(ENVIRONMENT)
-	@printf '%s\n' $(PIP) uv | $(UV) pip compile --quiet --upgrade --universal --python-version 3.14 --all-extras \
+	@printf '%s\n' $(PIP) uv | $(UV) pip compile --quiet --upgrade --universal --python-version 3.15 --all-extras \
 		--annotation-style line --custom-compile-command 'make lock' --output-file requirements.lock pyproject.toml - || $(FAILED)
 
 # The proxies of the chaos suite's links. Nothing fails without them: what needs them is skipped and says how to get them.
@@ -214,7 +214,7 @@ record-release: $(VENV)/.installed-test ## record in tests/released what a relea
 test-sanitized: ## the compiled modules' tests and the fuzzing, with ASan and UBSan (Linux, GCC): PYTEST_ARGS='--hypothesis-profile fuzz'
 	@.ci/sanitized $(PYTEST_ARGS)
 
-test-pythons: ## `make test` on each Python from 3.14 on that is found
+test-pythons: ## `make test` on each Python from 3.15 on that is found
 	@$(PYTHON) tests/pythons.py $(PYTEST_ARGS)
 
 # The same tests with other versions than the locked ones, each in an environment of its own.

@@ -6,7 +6,6 @@ With PENSTOCK_REQUIRE_COMPILED=1, the build fails if one of them cannot be built
 
 import os
 import platform
-import re
 import runpy
 import sysconfig
 import tempfile
@@ -17,7 +16,7 @@ from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
-STABLE_ABI = "cp314"
+STABLE_ABI = "cp315"
 """One wheel serves this version of CPython and all later ones."""
 PARTS = "proto/penstock/protocol"
 """Has what the compiled modules have in common."""
@@ -44,24 +43,13 @@ class BuildWithCommit(build_py):
             note_commit(self.build_lib)
 
 
-class BuildForAllPythons(build_ext):
-    """Compiles the modules as C23, and gives them names that each Python from STABLE_ABI on imports."""
+class BuildAsC23(build_ext):
+    """Compiles the modules as C23."""
 
     def build_extension(self, ext: Extension) -> None:
         """Compile a module."""
         ext.extra_compile_args = ["-std=c23"]
         super().build_extension(ext)
-
-    def get_ext_filename(self, fullname: str) -> str:
-        """Leave out the platform, which Python 3.15 adds after `.abi3`: 3.14 does not find such a file."""
-        return re.sub(r"\.abi3-[^.]+\.so$", ".abi3.so", super().get_ext_filename(fullname))
-
-    def copy_extensions_to_source(self) -> None:
-        """Also delete a checkout's modules that are named with the platform. Python 3.15 would prefer them."""
-        super().copy_extensions_to_source()
-        for source in (Path(ext.sources[0]) for ext in self.extensions):
-            for module in source.parent.glob(f"{source.stem}.abi3-*.so"):
-                module.unlink()
 
 
 class SourcesWithCommit(sdist):
@@ -78,7 +66,7 @@ def is_set(variable: str) -> bool:
     return os.environ.get(variable, "") not in ("", "0")
 
 
-commands = {"build_ext": BuildForAllPythons, "build_py": BuildWithCommit, "sdist": SourcesWithCommit}
+commands = {"build_ext": BuildAsC23, "build_py": BuildWithCommit, "sdist": SourcesWithCommit}
 required = is_set("PENSTOCK_REQUIRE_COMPILED")
 pure = (
     is_set("PENSTOCK_PURE")

@@ -178,7 +178,7 @@ class GroupRebalanced:
     members: tuple[MemberShare, ...]
 
 
-GroupEvent: TypeAlias = OffsetsCommitted | GroupRebalanced
+GroupEvent = OffsetsCommitted | GroupRebalanced
 
 
 @dataclass(frozen=True, slots=True)

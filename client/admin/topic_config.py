@@ -20,7 +20,7 @@ from penstock.v1 import topic_service_pb2 as pb
 
 DurationField: TypeAlias = str
 """The name of a Duration in v1.TopicConfig."""
-_Note: TypeAlias = TopicLineage | RetentionPause | DefaultRetention
+_Note = TopicLineage | RetentionPause | DefaultRetention
 """What restores and copies pass among the settings."""
 
 _SETTINGS = {

@@ -62,8 +62,8 @@ class TableConfig:
 
     def __post_init__(self) -> None:
         """Refuse what cannot work."""
-        one_of("value_format", self.value_format, get_args(DataFormat))
-        one_of("key_format", self.key_format, get_args(DataFormat))
+        one_of("value_format", self.value_format, get_args(DataFormat.__value__))
+        one_of("key_format", self.key_format, get_args(DataFormat.__value__))
         one_of("on_deleted", self.on_deleted, ("error", "skip"))
         between("max_rows", self.max_rows, 1, MAX_PIECE_ROWS)
         between("max_bytes", self.max_bytes, 1, MAX_PIECE_BYTES)

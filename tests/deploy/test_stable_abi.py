@@ -1,4 +1,4 @@
-"""A wheel is tagged for all Pythons from 3.14 on, whichever built it. So its code must not depend on their headers."""
+"""A wheel is tagged for all Pythons from 3.15 on, whichever built it. So its code must not depend on their headers."""
 
 import re
 import sysconfig
@@ -20,7 +20,7 @@ READ = """
     Py_mod_exec Py_tp_clear Py_tp_dealloc Py_tp_free Py_tp_members Py_tp_methods Py_tp_new Py_tp_traverse
     PyBUF_SIMPLE Py_BuildValue
 """
-"""Macros whose code is right for 3.14 in the headers of later versions too. Read those before you add one."""
+"""Macros whose code is right for 3.15 in the headers of later versions too. Read those before you add one."""
 
 
 def code_of(file: Path) -> str:
