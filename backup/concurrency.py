@@ -2,12 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:
+async def for_each[T](items: Iterable[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:
     """Do the work for each item, `at_once` at a time. The first error ends everything, and is raised."""
     waiting = iter(items)
 

@@ -70,7 +70,7 @@ class Run:
         return {**content, "load": self.load and self.load.to_json()}
 
     @classmethod
-    def from_json(cls, content: dict[str, Any]) -> "Run":
+    def from_json(cls, content: dict[str, Any]) -> Run:
         """From `to_json`."""
         load = None if content["load"] is None else Load.from_json(content["load"])
         servers = {name: ProcessCost(**cost) for name, cost in content["servers"].items()}

@@ -75,7 +75,7 @@ def draw(summary: Summary, folder: Path, kinds: Sequence[str] = ("svg", "png")) 
     return files
 
 
-def _figure(width: float, height: float) -> "Figure":
+def _figure(width: float, height: float) -> Figure:
     from matplotlib.figure import Figure  # noqa: PLC0415  slow
 
     return Figure(figsize=(width, height), layout="constrained")
@@ -84,7 +84,7 @@ def _figure(width: float, height: float) -> "Figure":
 # -- bars
 
 
-def _throughput(summary: Summary) -> "Figure | None":
+def _throughput(summary: Summary) -> Figure | None:
     """Plot records a second (top) and megabytes a second (bottom), since small and large records need own scales."""
     small = [w.name for w in summary.workloads("throughput", "consume") if w.record_bytes < 1024]
     large = [w.name for w in summary.workloads("throughput", "producers", "consume") if w.record_bytes >= 1024]
@@ -108,7 +108,7 @@ def _throughput(summary: Summary) -> "Figure | None":
     return figure
 
 
-def _ratio(summary: Summary) -> "Figure | None":
+def _ratio(summary: Summary) -> Figure | None:
     """Plot the ratio to the ceiling: throughput (top) and p99 (bottom)."""
     rates = [w.name for w in summary.workloads("throughput", "consume")]
     paced = [w.name for w in summary.workloads(*LATENCY_KINDS) if can(CEILING, w)]
@@ -137,7 +137,7 @@ def _ratio(summary: Summary) -> "Figure | None":
     return figure
 
 
-def _logarithmic(axes: "Axes") -> None:
+def _logarithmic(axes: Axes) -> None:
     """Make the y axis logarithmic, with plain numbers at 1, 2, 5, 10, ..."""
     from matplotlib.ticker import LogLocator  # noqa: PLC0415  slow
 
@@ -148,7 +148,7 @@ def _logarithmic(axes: "Axes") -> None:
 
 
 def _bars(
-    axes: "Axes", systems: Sequence[str], names: Sequence[str], get: Get, *, unit: float = 1, base: float = 0
+    axes: Axes, systems: Sequence[str], names: Sequence[str], get: Get, *, unit: float = 1, base: float = 0
 ) -> None:
     """Draw a group of bars for each workload, one bar for each system. Whiskers show minimum and maximum."""
     width = 0.84 / len(systems)
@@ -177,7 +177,7 @@ def _bars(
     axes.grid(visible=False, axis="x")
 
 
-def _legend(figure: "Figure") -> None:
+def _legend(figure: Figure) -> None:
     """Put one legend for all axes on top."""
     found: dict[str, Any] = {}
     for axes in figure.axes:
@@ -189,7 +189,7 @@ def _legend(figure: "Figure") -> None:
 # -- curves
 
 
-def _latency(summary: Summary) -> "Figure | None":
+def _latency(summary: Summary) -> Figure | None:
     """Plot latency percentiles of the workloads with a fixed rate, over all rounds together."""
     from matplotlib.ticker import NullLocator  # noqa: PLC0415  slow
 
@@ -216,7 +216,7 @@ def _latency(summary: Summary) -> "Figure | None":
     return figure
 
 
-def _curve(axes: "Axes", system: str, histogram: LatencyHistogram) -> None:
+def _curve(axes: Axes, system: str, histogram: LatencyHistogram) -> None:
     # A percentile above which there is less than one record is just the maximum.
     shown = [percent for percent in PERCENTILES if histogram.count * (100 - percent) >= 100]
     axes.plot(
@@ -231,7 +231,7 @@ def _curve(axes: "Axes", system: str, histogram: LatencyHistogram) -> None:
     )
 
 
-PLOTS: dict[str, Callable[[Summary], "Figure | None"]] = {
+PLOTS: dict[str, Callable[[Summary], Figure | None]] = {
     "throughput": _throughput,
     "latency": _latency,
     "ceiling": _ratio,

@@ -25,6 +25,6 @@ class Load:
         return {one.name: getattr(self, one.name) for one in fields(self)}  # asdict is slow with long histograms
 
     @classmethod
-    def from_json(cls, content: dict[str, Any]) -> "Load":
+    def from_json(cls, content: dict[str, Any]) -> Load:
         """From `to_json`."""
         return cls(**{**content, "latency": [(int(upper), int(count)) for upper, count in content["latency"]]})

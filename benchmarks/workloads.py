@@ -116,7 +116,7 @@ class Workload:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, content: dict[str, Any]) -> "Workload":
+    def from_json(cls, content: dict[str, Any]) -> Workload:
         """From `to_json`."""
         return cls(**content)
 

@@ -40,7 +40,7 @@ class Balance(NamedTuple):
         return b"%d %d" % self
 
     @classmethod
-    def decode(cls, value: bytes | None) -> "Balance":
+    def decode(cls, value: bytes | None) -> Balance:
         """Parse the value of a record."""
         return cls(*map(int, (value or b"").split()))
 

@@ -43,7 +43,7 @@ def _die_with_parent() -> None:
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def _kill_at_end_of_input(child: "subprocess.Popen[bytes]") -> None:
+def _kill_at_end_of_input(child: subprocess.Popen[bytes]) -> None:
     while True:
         select.select([0], [], [])
         if not os.read(0, 4096):

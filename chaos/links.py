@@ -65,7 +65,7 @@ class Links:
     @classmethod
     def create(
         cls, server: ToxiproxyServer, upstreams: Mapping[Link, str], listen: Mapping[Link, str] | None = None
-    ) -> "Links":
+    ) -> Links:
         """Create a proxy for each link to its upstream address, by default on a free loopback port.
 
         Blocks. If one fails, the others end with the server.
@@ -79,7 +79,7 @@ class Links:
         )
 
     @classmethod
-    def adopt(cls, server: ToxiproxyServer, names: Mapping[Link, str]) -> "Links":
+    def adopt(cls, server: ToxiproxyServer, names: Mapping[Link, str]) -> Links:
         """Use existing proxies with these names. Toxics that an earlier run left on them are removed. Blocks."""
         links = cls(server, {link: server.adopt(name) for link, name in names.items()})
         for proxy in links._proxies.values():

@@ -85,7 +85,7 @@ class LocalCluster:
         self._machines = machines.Machines(cluster.home / "machines", self._plans)
 
     @classmethod
-    def plan(cls, folder: Path, options: LocalOptions, disks: Disks) -> "tuple[LocalCluster, LinkPlan]":
+    def plan(cls, folder: Path, options: LocalOptions, disks: Disks) -> tuple[LocalCluster, LinkPlan]:
         """Plan a cluster and its links on free ports. Then create the links and call `route`. Raises ClusterError."""
         nodes = options.nodes + options.spare
         # Each node gets a link from each peer, from each client host, from ANY_HOST, and perhaps from KAFKA_HOST.

@@ -9,13 +9,13 @@ import json
 import random
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
 from penstock.chaos.faults.base import Fault, Params, Shape
 
-Range: TypeAlias = tuple[float, float]
+type Range = tuple[float, float]
 """Minimum and maximum."""
-Groups: TypeAlias = Mapping[str, Sequence[Fault]]
+type Groups = Mapping[str, Sequence[Fault]]
 """Faults by group, as in `faults.registry.GROUPS`."""
 
 LENGTHS_S: Mapping[str, Range] = {
@@ -61,7 +61,7 @@ class Planned:
         return self.at_s + self.duration_s
 
 
-Plan: TypeAlias = tuple[Planned, ...]
+type Plan = tuple[Planned, ...]
 
 
 @dataclass(frozen=True, slots=True)

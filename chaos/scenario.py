@@ -103,7 +103,7 @@ class Scenario:
             return reason
         return next((reason for client in self.clients if (reason := prepare.missing(client))), None)
 
-    def with_faults(self, names: Sequence[str]) -> "Scenario":
+    def with_faults(self, names: Sequence[str]) -> Scenario:
         """Return the scenario with only these of its faults."""
         weights = {name: weight for name, weight in self.profile.weights.items() if name in names}
         return replace(self, profile=replace(self.profile, weights=weights))

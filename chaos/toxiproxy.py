@@ -54,7 +54,7 @@ def find_binary() -> Path:
 class ToxiproxyServer:
     """One server. Create it with `start` or `connect`. Several can be used at the same time."""
 
-    def __init__(self, api: Api, process: "subprocess.Popen[bytes] | None" = None) -> None:
+    def __init__(self, api: Api, process: subprocess.Popen[bytes] | None = None) -> None:
         self.api = api
         self._process = process
 
@@ -92,12 +92,12 @@ class ToxiproxyServer:
         """Whether the server still runs, as far as we know."""
         return self._process is None or self._process.poll() is None
 
-    def create(self, name: str, upstream: str, listen: str) -> "Proxy":
+    def create(self, name: str, upstream: str, listen: str) -> Proxy:
         """Create a proxy, which we then own. Raises ToxiproxyError, also if the name exists."""
         self.api.create(name, upstream, listen)
         return Proxy(self.api, name, is_ours=True)
 
-    def adopt(self, name: str) -> "Proxy":
+    def adopt(self, name: str) -> Proxy:
         """Use an existing proxy. Raises ToxiproxyError if there is none."""
         return Proxy(self.api, name, is_ours=False)
 
@@ -200,7 +200,7 @@ class Proxy:
         self._api.create(self.name, self.upstream, self.listen, enabled=False)
 
 
-def _spawn(command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+def _spawn(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
     """Start the command under a guard (`chaos.guard`), which kills it when this program ends."""
     with log.open("ab") as out:
         return subprocess.Popen(  # noqa: S603  our own command line, no shell

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import typer
 
@@ -27,9 +27,6 @@ from penstock.protocol.reasons import Reason
 
 DEFAULT_BOOTSTRAP = "127.0.0.1:9092"
 DEFAULT_TIMEOUT_S = 30.0
-
-P = ParamSpec("P")
-AnyAdmin = TypeVar("AnyAdmin", bound=Admin)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +76,7 @@ class Settings:
         """The addresses to connect to instead of advertised ones."""
         return address_mapping(self.address_map)
 
-    def admin(self, kind: type[AnyAdmin] = Admin) -> AnyAdmin:  # type: ignore[assignment]  # python/mypy#3737
+    def admin[AnyAdmin: Admin](self, kind: type[AnyAdmin] = Admin) -> AnyAdmin:  # type: ignore[assignment]  # python/mypy#3737
         """Create an admin client.
 
         The client fails soon if the cluster refuses connections. It keeps trying only if --timeout is given, or if it
@@ -148,7 +145,7 @@ def _running_dev_cluster() -> tuple[str | None, Mapping[str, str]]:
     return cluster.bootstrap, cluster.client_environment
 
 
-def command(
+def command[**P](
     app: typer.Typer,
     name: str,
     *options: str,

@@ -26,7 +26,7 @@ def not_open(client: str, *, is_async: bool) -> ClientClosedError:
     return ClientClosedError(Reason.NOT_SERVING, f"the {name} is not open: {use}")
 
 
-def one_of(name: str, value: object, allowed: "dict[str, object] | tuple[str, ...] | object") -> None:
+def one_of(name: str, value: object, allowed: dict[str, object] | tuple[str, ...] | object) -> None:
     """Raise InvalidRequestError unless the value is one of the allowed names."""
     names = tuple(allowed) if isinstance(allowed, (dict, tuple)) else ()
     if value not in names:

@@ -8,9 +8,7 @@ import types
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 def fresh(parent: Context | None = None) -> Context:
@@ -34,13 +32,13 @@ def _fork_sentry_scopes() -> None:
         sentry.Scope.set_current_scope(sentry.Scope.get_current_scope().fork())
 
 
-async def run_in(context: Context, work: Awaitable[T]) -> T:
+async def run_in[T](context: Context, work: Awaitable[T]) -> T:
     """Await `work` in this context. It stays in the caller's task, and takes no further turn of the event loop."""
     return await run_through(context.run, work)
 
 
 @types.coroutine
-def run_through(run: Callable[[Callable[[Any], Any], Any], Any], work: Awaitable[T]) -> Generator[Any, Any, T]:
+def run_through[T](run: Callable[[Callable[[Any], Any], Any], Any], work: Awaitable[T]) -> Generator[Any, Any, T]:
     """Await `work`, and make each of its steps, from one wait to the next, by `run(step, argument)`."""
     steps: Any = work if isinstance(work, types.CoroutineType) else _awaited(work)
     resume, given = steps.send, None
@@ -59,5 +57,5 @@ def run_through(run: Callable[[Callable[[Any], Any], Any], Any], work: Awaitable
         del waited_for  # this future may hold an exception too
 
 
-async def _awaited(work: Awaitable[T]) -> T:
+async def _awaited[T](work: Awaitable[T]) -> T:
     return await work

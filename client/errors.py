@@ -119,7 +119,7 @@ class IncompatibleSchemaError(PenstockError):
 class UndecodableRecordError(PenstockError):
     """A record does not fit the consumer's schema. `record` has its bytes. The next poll goes on after it."""
 
-    record: "Record | None" = None
+    record: Record | None = None
 
 
 class UnknownUserError(PenstockError):

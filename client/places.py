@@ -6,15 +6,15 @@ The formats of dates are in `date_formats`.
 
 import re
 from datetime import UTC, datetime, timedelta
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from penstock.client.checks import MAX_OFFSET, invalid
 from penstock.client.date_formats import DateError, in_another_unit, parse_date, spells_a_date
 from penstock.client.records import BeforeEnd, Timestamp
 
-FoundPlace: TypeAlias = Literal["earliest", "latest"] | Timestamp | BeforeEnd
+type FoundPlace = Literal["earliest", "latest"] | Timestamp | BeforeEnd
 """A position that has to be looked up."""
-Place: TypeAlias = int | FoundPlace
+type Place = int | FoundPlace
 
 PLACES = (
     "an offset, earliest, latest, -100 (the last hundred), -2h (two hours ago), a time like 2026-01-31 or "

@@ -2,17 +2,13 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Literal, NamedTuple
 
 from penstock.protocol.errors import PenstockError
 
-V = TypeVar("V", default=bytes)
-"""The type of values. Without a schema they are bytes."""
-K = TypeVar("K", default=bytes)
-"""The type of keys. Without a schema they are bytes."""
-Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+type Headers = Sequence[tuple[str, bytes | None]]
 """Names and values that go with a record. Their order and repeated names are kept. None is not an empty value."""
-Isolation: TypeAlias = Literal["read_uncommitted", "read_committed"]
+type Isolation = Literal["read_uncommitted", "read_committed"]
 NO_OFFSET = -1
 """Offset of a delivery that no leader acknowledges (acks none)."""
 NO_LEADER_EPOCH = -1
@@ -37,7 +33,7 @@ class BeforeEnd(NamedTuple):
     offsets: int
 
 
-Position: TypeAlias = int | Literal["earliest", "latest"] | Timestamp | BeforeEnd | str
+type Position = int | Literal["earliest", "latest"] | Timestamp | BeforeEnd | str
 """Where to read from: an offset, an end of the log, or a time. Or a text like "-100", "-2h" or "2026-01-31"."""
 
 
@@ -66,7 +62,7 @@ class CommittedOffset(NamedTuple):
     generation: int
 
 
-class NewRecord(NamedTuple, Generic[V, K]):
+class NewRecord[V = bytes, K = bytes](NamedTuple):
     """A record for `Producer.append`. A `value` of None is a tombstone. `timestamp_ms` defaults to the current time."""
 
     value: V | None
@@ -75,7 +71,7 @@ class NewRecord(NamedTuple, Generic[V, K]):
     timestamp_ms: int | None = None
 
 
-class Record(NamedTuple, Generic[V, K]):
+class Record[V = bytes, K = bytes](NamedTuple):
     """A record that was read. A `value` of None is a tombstone."""
 
     topic: str

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 SYSTEM = "penstock"
 
 
-def links(records: Iterable[Record[Any, Any]]) -> "list[Link]":
+def links(records: Iterable[Record[Any, Any]]) -> list[Link]:
     """Return links to the spans that have sent these records, for a span of your own around a whole batch."""
     tracing = RecordTracer(_api().get_tracer_provider())
     return [link for record in records for link in tracing.links(tracing.context(record.headers))]
@@ -40,7 +40,7 @@ def _api() -> Any:
 class RecordTracer:
     """The maker of OpenTelemetry spans for records that are sent and processed. Thread-safe."""
 
-    def __init__(self, provider: "TracerProvider", common: Mapping[str, str | int] | None = None) -> None:
+    def __init__(self, provider: TracerProvider, common: Mapping[str, str | int] | None = None) -> None:
         """`common` has the attributes of all spans."""
         from opentelemetry import context, propagate, trace  # noqa: PLC0415  an extra
 
@@ -64,18 +64,18 @@ class RecordTracer:
         common: dict[str, str | int] = {"server.address": host.strip("[]"), "server.port": int(port)}
         return cls(provider, common | ({"messaging.client.id": client_id} if client_id else {}))
 
-    def context(self, headers: Headers) -> "Context":
+    def context(self, headers: Headers) -> Context:
         """Return what the headers say of the span that has sent the record."""
         fields = self._propagator.fields
         carrier = {name: content.decode("latin-1") for name, content in headers if content and name in fields}
         return self._propagator.extract(carrier, self._contexts.Context())
 
-    def links(self, context: "Context") -> "list[Link]":
+    def links(self, context: Context) -> list[Link]:
         """Return a link to the span in this context, if there is one."""
         span = self._trace.get_current_span(context).get_span_context()
         return [self._trace.Link(span)] if span.is_valid else []
 
-    def begin_sending(self, topic: str, headers: Headers) -> "tuple[Span, Headers]":
+    def begin_sending(self, topic: str, headers: Headers) -> tuple[Span, Headers]:
         """Begin the span of a record. Return it, and the headers with its context, unless they have one already."""
         existing_links = self.links(self.context(headers))
         attributes = self._attributes("send", topic)
@@ -87,7 +87,7 @@ class RecordTracer:
         self._propagator.inject(carrier, self._trace.set_span_in_context(span))
         return span, [*headers, *((name, text.encode("latin-1")) for name, text in carrier.items())]
 
-    def end_sending(self, span: "Span", delivery: Delivery | None, error: BaseException | None) -> None:
+    def end_sending(self, span: Span, delivery: Delivery | None, error: BaseException | None) -> None:
         """End the span of a record with its result. There is no delivery or error if nobody waits for it."""
         if delivery is not None:
             span.set_attribute("messaging.destination.partition.id", str(delivery.partition))

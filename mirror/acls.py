@@ -63,7 +63,7 @@ class LaterTopics:
     """ACLs whose topics are expected in any case, because a mirror with another selection may have copied them."""
 
     @classmethod
-    def of(cls, selections: Sequence[TopicSelection], plans: Iterable[TopicPlan]) -> "LaterTopics":
+    def of(cls, selections: Sequence[TopicSelection], plans: Iterable[TopicPlan]) -> LaterTopics:
         """Return them for a mirror with these plans."""
         left_out = (one for one in plans if one.action in {TopicAction.SKIP, TopicAction.TAKEN})
         return cls(selections, {one.source.name for one in left_out if one.source})

@@ -9,7 +9,6 @@ source's ends and reports the lag. A partition that fails waits by itself, and t
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from google.rpc import status_pb2
 
@@ -60,7 +59,6 @@ REPORTS_PER_SECOND = 200
 """Each partition's report is a record in the target, so many partitions report less often."""
 DETAILED_TOPICS = 3
 """Only so many topics report the names and notes of the comparison of access, so that reports stay small."""
-T = TypeVar("T")
 _LOST = frozenset({Reason.MIRROR_FENCED, Reason.UNKNOWN_TOPIC})
 """The target's errors which mean that the topic is no longer held."""
 
@@ -82,7 +80,7 @@ class HeldTopic:
     present: TargetTopic
     """The topic as it is in the target now."""
     token: str
-    partitions: "list[HeldPartition]" = field(default_factory=list)
+    partitions: list[HeldPartition] = field(default_factory=list)
     is_held: bool = True
 
 
@@ -422,7 +420,7 @@ def _update(partition: HeldPartition, state: pb.MirrorPartitionState | None) -> 
     )
 
 
-def _portions(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _portions[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[first : first + REQUEST_ITEMS] for first in range(0, len(items), REQUEST_ITEMS))
 
 

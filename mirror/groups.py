@@ -15,7 +15,6 @@ source group is *settled* if no open transaction has offsets for it, so that its
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from penstock.backup.concurrency import for_each
 from penstock.client.errors import error_of, is_retriable, is_unknown
@@ -43,7 +42,7 @@ NAMED_GROUPS = 10
 KEPT_ORIGINS = frozenset({OFFSET_ORIGIN_HERE, OFFSET_ORIGIN_FINAL})
 """The origins of offsets that a running mirror leaves as they are."""
 
-Offsets: TypeAlias = Mapping[TopicPartition, CommittedOffset]
+type Offsets = Mapping[TopicPartition, CommittedOffset]
 """The offsets that a group has here, by the names of their topics at the source."""
 
 

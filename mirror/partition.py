@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.client.records import TopicPartition
 from penstock.internal.v1.data_pb2 import StoredBatch
@@ -51,7 +51,7 @@ TOMBSTONES_PROBLEM = (
 class PartitionStop(NamedTuple):
     """The reason why a partition is not copied any further. `problem` has the cause and the next step."""
 
-    cause: "pb.MirrorStopCause.ValueType"
+    cause: pb.MirrorStopCause.ValueType
     problem: str
 
 
@@ -61,7 +61,7 @@ def open_transaction(bounds: SourceBounds) -> str:
     return f"a transaction is open at the source from offset {bounds.stable_end} on, and holds up {waiting:,} offsets"
 
 
-def stop_of(cause: "pb.MirrorStopCause.ValueType", what_happened: str) -> PartitionStop:
+def stop_of(cause: pb.MirrorStopCause.ValueType, what_happened: str) -> PartitionStop:
     """Add the next step to a cause."""
     return PartitionStop(cause, f"{what_happened[:CAUSE_CHARACTERS]}. {_NEXT_STEPS[cause]}")
 
@@ -111,7 +111,7 @@ class SaveState(NamedTuple):
     state: pb.MirrorPartitionState | None
 
 
-TargetRequest: TypeAlias = AppendBatches | SaveState
+type TargetRequest = AppendBatches | SaveState
 
 
 def needs_no_consent_to_gaps(topic: str) -> bool:

@@ -6,7 +6,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from penstock.backup.concurrency import for_each
 from penstock.backup.plans import state_kinds as kinds
@@ -55,7 +55,6 @@ from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import topic_service_pb2
 
-T = TypeVar("T")
 _OF_TIERS = frozenset(setting.field for setting in TIER_SETTINGS)
 _SERVICE = "`penstock backup create` with the nodes' tier.location and --every"
 
@@ -431,7 +430,7 @@ def _leaving_bytes(
     return lacking - staying
 
 
-async def _or_say(call: Awaitable[T], sentences: list[str], consequence: str) -> T | None:
+async def _or_say[T](call: Awaitable[T], sentences: list[str], consequence: str) -> T | None:
     """Return the result of `call`. If it fails, add a sentence about that to `sentences`, and return None."""
     try:
         return await call

@@ -161,7 +161,7 @@ class TargetTopic:
     """The partitions with too few replicas in sync. They tell a promotion no end (rule 64)."""
 
     @classmethod
-    def of(cls, topic: pb.Topic) -> "TargetTopic":
+    def of(cls, topic: pb.Topic) -> TargetTopic:
         """Convert a Topic message."""
         config = topic.config
         return cls(
@@ -205,7 +205,7 @@ class TargetTopic:
         origins = (one.split(" ", 2)[1:] for one in self.explicit if one.startswith(PROMOTED_FROM))
         return next((one[0] for one in origins if one[1:] == [cluster_id]), None)
 
-    def ending_at(self, ends: Iterable[int | None]) -> "TargetTopic":
+    def ending_at(self, ends: Iterable[int | None]) -> TargetTopic:
         """Return the topic as a promotion at these end offsets leaves it. None stands for an end that is not known.
 
         If all are known, `explicit` records their sum, which shows a mirror later whether the source has grown.

@@ -11,7 +11,6 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from penstock import __version__
 from penstock.node.listeners.startup import start_listeners
@@ -52,7 +51,6 @@ _log = logging.getLogger("penstock.node.broker")
 LEAVE_TIMEOUT_S = 1.0
 STOP_LIMIT_S = 120.0
 """How long a stop may take beyond its configured waits."""
-Made = TypeVar("Made", bound=Subsystem)
 
 
 class Broker:
@@ -152,7 +150,7 @@ class Broker:
         node = self._node
         made: list[Subsystem] = [storage, cluster]
 
-        def add(subsystem: Made) -> Made:
+        def add[Made: Subsystem](subsystem: Made) -> Made:
             stack.push_async_callback(subsystem.close)
             made.append(subsystem)
             return subsystem

@@ -146,7 +146,7 @@ def configure_machine(  # noqa: PLR0913  the options of the command
     _show_next_steps([file.config for file in files])
 
 
-def _show_next_steps(nodes: "list[NodeConfig]") -> None:
+def _show_next_steps(nodes: list[NodeConfig]) -> None:
     new = [node for node in nodes if not node.store_dir.exists()]
     if new:
         typer.echo("Format each new node once, as the user that runs it. If the cluster exists, all take --join:")
@@ -212,7 +212,7 @@ def _check_settings(config: Path, *, reads_keys: bool) -> None:
         )
 
 
-def _check_keys(node: "NodeConfig") -> None:
+def _check_keys(node: NodeConfig) -> None:
     """End the program if a start would refuse the node's certificates, or the keys of its identity provider."""
     from penstock.node.parts.access import web_token_verifier
     from penstock.node.parts.context import read_certificates
@@ -226,7 +226,7 @@ def _check_keys(node: "NodeConfig") -> None:
         _fail(str(error), code=2)
 
 
-async def _run(config: "NodeConfig") -> None:
+async def _run(config: NodeConfig) -> None:
     """Run the node, and run it again each time it has stopped to compact its store."""
     from penstock.node.broker import Broker
     from penstock.node.parts.platform import HostPlatform
@@ -361,7 +361,7 @@ def add_administrator(
 
 
 @contextlib.contextmanager
-def _stopped_node(config: Path) -> "Iterator[NodeConfig]":
+def _stopped_node(config: Path) -> Iterator[NodeConfig]:
     """Yield the configuration, and end the program with a message if the work on the node's files fails."""
     from penstock.node.settings import config as configuration
     from penstock.raft.errors import RaftError

@@ -318,7 +318,7 @@ class RaftNode:
 
     # --- the consensus thread ----------------------------------------------------------------------------------------
 
-    def _run(self, journal: RaftJournal, started: "asyncio.Future[None]") -> None:
+    def _run(self, journal: RaftJournal, started: asyncio.Future[None]) -> None:
         fatal: BaseException | None = None
         try:
             machine = self._build(journal)
@@ -406,7 +406,7 @@ class RaftNode:
             self._inbox.room.clear()
         self._wake.set()
 
-    def _after_round(self, answers: "list[tuple[asyncio.Future[tuple[object, int]], object, int]]") -> None:
+    def _after_round(self, answers: list[tuple[asyncio.Future[tuple[object, int]], object, int]]) -> None:
         for future, result, reason in answers:
             if not future.done():
                 future.set_result((result, reason))
@@ -416,7 +416,7 @@ class RaftNode:
             for callback in self.on_leadership:
                 callback(*leadership)
 
-    def _fail(self, error: BaseException, started: "asyncio.Future[None]") -> None:
+    def _fail(self, error: BaseException, started: asyncio.Future[None]) -> None:
         self._running = False
         if not started.done():
             started.set_exception(error)

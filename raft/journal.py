@@ -69,7 +69,7 @@ class RaftJournal:
         return LmdbJournalDisk.format(path, cluster_id, node_id, founding=founding)
 
     @staticmethod
-    def open(path: Path, node_id: int | None = None, cluster_id: str | None = None) -> "RaftJournal":
+    def open(path: Path, node_id: int | None = None, cluster_id: str | None = None) -> RaftJournal:
         """Open the journal in LMDB at `path`. Raises a JournalError that says what is wrong and what to do."""
         disk = LmdbJournalDisk.open(path, node_id, cluster_id)
         try:

@@ -390,7 +390,7 @@ class LmdbJournalDisk:
     @classmethod
     def open(
         cls, path: Path, node_id: int | None, cluster_id: str | None, *, reserve: int | None = None
-    ) -> "LmdbJournalDisk":
+    ) -> LmdbJournalDisk:
         """Open a formatted journal and check its owner.
 
         Raises a JournalError that says what is wrong and what to do.

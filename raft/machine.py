@@ -181,7 +181,7 @@ class CommandSubmission:
         return self._free.acquire(blocking=False)
 
     @property
-    def answer(self) -> "Callback | _TermBoundCallback":
+    def answer(self) -> Callback | _TermBoundCallback:
         """The callback, with the term if there is one."""
         return self.callback if self.term is None else _TermBoundCallback(self.callback, self.term)
 

@@ -25,12 +25,12 @@ class VoterSet:
     voters: tuple[Voter, ...]
 
     @classmethod
-    def of(cls, addresses: Mapping[int, str]) -> "VoterSet":
+    def of(cls, addresses: Mapping[int, str]) -> VoterSet:
         """Return the configuration of the founding voters."""
         return cls(tuple(Voter(node_id, addresses[node_id]) for node_id in sorted(addresses)))
 
     @classmethod
-    def decode(cls, record: raft_pb2.RaftMembership) -> "VoterSet":
+    def decode(cls, record: raft_pb2.RaftMembership) -> VoterSet:
         """Decode a configuration."""
         return cls(tuple(Voter(voter.node_id, voter.address, voter.journal_id) for voter in record.voters))
 
@@ -47,7 +47,7 @@ class VoterSet:
         """Return the voter with this id, if there is one."""
         return next((voter for voter in self.voters if voter.node_id == node_id), None)
 
-    def after(self, change: "VoterSetChange") -> "VoterSet":
+    def after(self, change: VoterSetChange) -> VoterSet:
         """Return the changed configuration. Adding an existing voter or removing a missing one is not an error."""
         other_voters = [voter for voter in self.voters if voter.node_id != change.voter.node_id]
         added = [change.voter] if change.adding else []
@@ -67,7 +67,7 @@ class VoterSetChange(NamedTuple):
         return raft_pb2.RaftMembershipChange(kind=kind, voter=voter).SerializeToString(deterministic=True)
 
     @classmethod
-    def decode(cls, data: bytes) -> "VoterSetChange":
+    def decode(cls, data: bytes) -> VoterSetChange:
         """Decode a log entry. Raises ValueError if it is not a membership change."""
         record = raft_pb2.RaftMembershipChange()
         try:

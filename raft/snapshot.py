@@ -36,7 +36,7 @@ class SnapshotFrame:
         return StoredSnapshot(self.index, self.term, record.SerializeToString(deterministic=True))
 
     @classmethod
-    def decode(cls, stored: StoredSnapshot) -> "SnapshotFrame":
+    def decode(cls, stored: StoredSnapshot) -> SnapshotFrame:
         """Decode a snapshot. Raises DamagedJournalError if this version did not write it and cannot read it."""
         record = raft_pb2.SnapshotFrame()
         try:

@@ -217,7 +217,7 @@ class OutboundPeerStream:
     `address` is the peer's address as Raft knows it, or a configured override, which is then the only one tried.
     """
 
-    def __init__(self, transport: "RaftTransport", peer: int, address: str) -> None:
+    def __init__(self, transport: RaftTransport, peer: int, address: str) -> None:
         self.peer = peer
         self.address = address
         self.channel: grpc.aio.Channel | None = None  # while the stream is open

@@ -48,7 +48,7 @@ class RetainedRecord(NamedTuple):
 class BatchRecords:
     """The records of a batch. If every offset has a record with a value, `keys` is known without decoding each one."""
 
-    def __init__(self, batch: LogBatch, keys: list[bytes] | None, records: "bytes | KafkaRecords") -> None:
+    def __init__(self, batch: LogBatch, keys: list[bytes] | None, records: bytes | KafkaRecords) -> None:
         """`keys` has all keys if each record has key and value. It is empty if none has a key, and None if unknown."""
         self.keys = keys
         self._batch = batch

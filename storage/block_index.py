@@ -75,7 +75,7 @@ class SegmentRow(NamedTuple):
         return _SEGMENT.pack(*self)
 
     @classmethod
-    def unpack(cls, body: bytes) -> "SegmentRow":
+    def unpack(cls, body: bytes) -> SegmentRow:
         """Read the content of its row."""
         return cls._make(_SEGMENT.unpack(body))
 

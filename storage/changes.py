@@ -161,7 +161,7 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     return LogRow(row.key, data, state, head.position, rewritten_end, cuts, transactions)
 
 
-def _rest_of_gap(batches: LogBatchReader, first_offset: int, removed: "Heads") -> "Heads":
+def _rest_of_gap(batches: LogBatchReader, first_offset: int, removed: Heads) -> Heads:
     """Return the placeholders right before a cut, if it removes a marker that was made in their gap.
 
     That marker may stand later than the lost one, which the leader may have below the cut.

@@ -28,7 +28,7 @@ from concurrent.futures import Executor, Future, wait
 from functools import partial
 from itertools import chain, takewhile
 from operator import attrgetter
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from penstock.storage import layout
 from penstock.storage.block_index import (
@@ -180,7 +180,6 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
 # ---- scheduling
 
 _log = logging.getLogger("penstock.storage.checkpoints")
-T = TypeVar("T")
 
 SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
 SEGMENT_SHARE = 8
@@ -324,7 +323,7 @@ class Checkpointer:
         self.has_rested |= is_resting
         return is_resting
 
-    def _submit(self, work: Callable[[], T]) -> "Future[T]":
+    def _submit[T](self, work: Callable[[], T]) -> Future[T]:
         if self._executor is not None:
             return self._executor.submit(work)
         future: Future[T] = Future()

@@ -57,7 +57,7 @@ class _JournalFullError(Exception):
 class Committer:
     """The group commit of a store: performs writes, one group at a time. Only one thread may use it at a time."""
 
-    def __init__(self, store: "Store") -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._failed: frozenset[int] = frozenset()  # local ids of logs to which a write has failed in the current call
         self._sweep_failed = False  # so that the failure is logged once

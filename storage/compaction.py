@@ -195,7 +195,7 @@ class CompactionStep(NamedTuple):
         """Size of the rows in bytes."""
         return sum(len(row) for _, row in self.rows)
 
-    def joined(self, after: "CompactionStep") -> "CompactionStep | None":
+    def joined(self, after: CompactionStep) -> CompactionStep | None:
         """Return one step that does this one and the next, or None if they are not adjacent or are too large.
 
         The store rewrites the rest of the block in which a step ends, so fewer steps write less.
@@ -534,7 +534,7 @@ def _are_alike(records: list[RetainedRecord], other_records: list[RetainedRecord
     )
 
 
-def _keys_of(batch: LogBatch) -> tuple[list[bytes], "range | list[int]"]:
+def _keys_of(batch: LogBatch) -> tuple[list[bytes], range | list[int]]:
     """Return the batch's keys and their offsets."""
     contents = contents_of(batch) if batch.header.record_count else None
     if contents is None:

@@ -100,7 +100,7 @@ class DiskSpaceGuard:
     """Whether the store is FULL, and less than half of its reserve is left. Any thread may read it."""
     _reserve_left = 0  # bytes, when the store was last measured. 0 unless an append did not fit then
 
-    def __init__(self, environment: "StoreEnvironment", usage: Callable[[], StoreSizes]) -> None:
+    def __init__(self, environment: StoreEnvironment, usage: Callable[[], StoreSizes]) -> None:
         self.state = DiskSpaceState.OK
         self._environment = environment
         self._usage = usage

@@ -43,7 +43,7 @@ from penstock.storage.errors import (
 )
 from penstock.storage.journal_file import StoreJournalFile
 from penstock.storage.layout import DATABASES, FIRST_FORMAT, FORMAT_VERSION, LOCAL, REPAIR, damaged, unseal
-from penstock.storage.locks import Found, StateReaders
+from penstock.storage.locks import StateReaders
 from penstock.storage.meta_pages import (
     EXISTING_FILE,
     DamagedMetaPagesError,
@@ -299,7 +299,7 @@ class StoreEnvironment:
         """Return the context that a thread must enter for a read transaction, unless it is the one that commits."""
         return self._readers
 
-    def away(self, txn: Any, read: Callable[[], Found]) -> Found:
+    def away[Found](self, txn: Any, read: Callable[[], Found]) -> Found:
         """Read a segment within `reading`. Raises SnapshotRevokedError."""
         try:
             return self._readers.away(txn, read)

@@ -64,7 +64,7 @@ class DamagedBlockError(DamagedStoreError):
     be damaged.
     """
 
-    def __init__(self, key: "PartitionKey", start: int, end: int, segment: int, what: str) -> None:
+    def __init__(self, key: PartitionKey, start: int, end: int, segment: int, what: str) -> None:
         super().__init__(f"partition {key} is damaged at offset {start}: {what}")
         self.key, self.start, self.end, self.segment, self.what = key, start, end, segment, what
 

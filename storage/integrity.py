@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from penstock.storage.store import Store
 
 
-def check_state(store: "Store") -> None:
+def check_state(store: Store) -> None:
     """Raise DamagedStoreError if a row is damaged or missing. Nothing may be written meanwhile."""
     environment = store.environment
     try:

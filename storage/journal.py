@@ -69,7 +69,7 @@ class JournalCursor(NamedTuple):
         return _CURSOR.pack(*self)
 
     @classmethod
-    def unpack(cls, body: bytes) -> "JournalCursor":
+    def unpack(cls, body: bytes) -> JournalCursor:
         """Read the content of its row."""
         return cls._make(_CURSOR.unpack(body))
 

@@ -32,7 +32,6 @@ missing partitions and segments by their number. `known`, which is in other page
 
 import struct
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 import google_crc32c
@@ -97,7 +96,7 @@ _WHOLE_KIND = bytes([_WHOLE])
 _UNDO_TIME = struct.Struct(">Bq")
 _UNDO_DROPPED = struct.Struct(">Bqiiqq")
 _UNDO_MARKER = struct.Struct(">Bq")
-_NONE_OPEN: Mapping[int, OpenTransaction] = MappingProxyType({})
+_NONE_OPEN: Mapping[int, OpenTransaction] = frozendict()
 
 
 class LogRow(NamedTuple):
@@ -200,7 +199,7 @@ def seal(key: bytes, body: bytes) -> bytes:
     return _CRC.pack(google_crc32c.value(key + body)) + body
 
 
-def unseal(key: bytes, row: "bytes | memoryview") -> bytes:
+def unseal(key: bytes, row: bytes | memoryview) -> bytes:
     """Check a row and return its content. Raises DamagedStoreError."""
     if CRC_BYTES <= len(row) <= MAX_SMALL_ROW:
         body = bytes(row[CRC_BYTES:])

@@ -3,11 +3,10 @@
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.storage.errors import SnapshotRevokedError
 
-Found = TypeVar("Found")
 PINNED_BYTES = 32 * 1024 * 1024
 """How much the state store may grow during one read of a segment before that reader loses its transaction."""
 
@@ -83,7 +82,7 @@ class StateReaders:
             self._changed.wait()
         self._count += 1
 
-    def away(self, txn: Any, read: Callable[[], Found]) -> Found:
+    def away[Found](self, txn: Any, read: Callable[[], Found]) -> Found:
         """Call `read`, which must not use the transaction. Raises SnapshotRevokedError, whatever `read` has found."""
         with self._changed:
             self._away[txn] = self._paged_bytes

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
 from itertools import dropwhile, islice, pairwise
-from typing import ParamSpec, TypeVar
 
 import lmdb
 
@@ -47,13 +46,11 @@ from penstock.storage.types import (
     TransactionEnd,
 )
 
-T = TypeVar("T")
-P = ParamSpec("P")
 SEARCHED_FOR_MARKERS = 1_000
 """The number of batches that are searched for a marker, starting at its timestamp."""
 
 
-def _repeated(read: Callable[P, T]) -> Callable[P, T]:
+def _repeated[**P, T](read: Callable[P, T]) -> Callable[P, T]:
     """Repeat a read, with a new snapshot, if a segment that it needs was removed meanwhile, or its snapshot revoked."""
 
     @wraps(read)
@@ -146,7 +143,7 @@ class Log:
         return batches
 
     @_repeated
-    def look(self, read: Callable[[LogSnapshot], T]) -> T:
+    def look[T](self, read: Callable[[LogSnapshot], T]) -> T:
         """Call `read` with a snapshot, perhaps more than once, and return its result. Raises DamagedStoreError."""
         with self._snapshot() as snapshot:
             return read(snapshot)
@@ -161,7 +158,9 @@ class Log:
             return list(islice(snapshot.batches.summaries(max(start, snapshot.state.first_offset), end), limit))
 
     @_repeated
-    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False) -> T:
+    def look_at_oldest[T](
+        self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False
+    ) -> T:
         """Call `look` with the total size of the batches below `end` and their summaries, oldest first, for retention.
 
         Both come from one snapshot: retention must not count as left what a trim or a compaction has just removed.

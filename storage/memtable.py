@@ -37,7 +37,7 @@ class Memtable:
         self.aborts: dict[int, list[Abort]] = {}
         """The aborted transactions by producer id, in order."""
 
-    def extend(self, later: "Memtable") -> None:
+    def extend(self, later: Memtable) -> None:
         """Add changes that follow these."""
         self.size += later.size
         self.rows += later.rows
@@ -47,13 +47,13 @@ class Memtable:
         for producer_id, aborts in later.aborts.items():
             self.aborts.setdefault(producer_id, []).extend(aborts)
 
-    def copy(self) -> "Memtable":
+    def copy(self) -> Memtable:
         """Return the changes so far."""
         copy = Memtable(self.local, self.stored, self.since)
         copy.extend(self)
         return copy
 
-    def after(self, copy: "Memtable", stored: LogRow, since: int) -> "Memtable":
+    def after(self, copy: Memtable, stored: LogRow, since: int) -> Memtable:
         """Return what was added since `copy` was taken, when the log's row was `stored`."""
         rest, end = Memtable(self.local, stored, since), stored.state.log_end_offset
         rest.size = self.size - copy.size

@@ -49,7 +49,7 @@ class StateStoreTransaction:
         self._store = store
         self._txn: Any = None
 
-    def __enter__(self) -> "StateStoreTransaction":
+    def __enter__(self) -> StateStoreTransaction:
         return self
 
     def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> None:
@@ -98,7 +98,7 @@ class StateStoreTransaction:
         """Wall time."""
         return self._store.environment.now_ms()
 
-    def batches(self, row: LogRow, pending: "list[BatchRow] | tuple[()]" = ()) -> LogBatchReader:
+    def batches(self, row: LogRow, pending: list[BatchRow] | tuple[()] = ()) -> LogBatchReader:
         """Return a log's batches. `pending`: those that are not in its blocks."""
         return LogBatchReader(self.rows, self._store.environment, row, pending)
 

@@ -98,7 +98,7 @@ class Store(InMemoryStoreState):
         *,
         cluster_id: str | None = None,
         node_id: int | None = None,
-    ) -> "Store":
+    ) -> Store:
         """Open a store. If `cluster_id` or `node_id` is given, the store must belong to it.
 
         Raises NotFormattedError, StoreLockedError, NewerFormatError, OlderFormatError, ForeignStoreError,

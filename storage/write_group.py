@@ -435,7 +435,7 @@ class WriteGroup:
     def _current_starts(self) -> list[bytes]:
         return list(self._store.recorded_starts) if self._starts is None else self._starts
 
-    _PERFORM: ClassVar[dict[type, Callable[["WriteGroup", Any], Log | None]]] = {
+    _PERFORM: ClassVar[dict[type, Callable[[WriteGroup, Any], Log | None]]] = {
         Append: _append,
         CheckpointHighWatermark: _checkpoint,
         ActIn: _act_in,

@@ -107,11 +107,11 @@ class Compact:
     """All tombstones that this write removes are below this offset."""
     cleaned_offset: int = 0
     """The offset up to which the log is compacted after this write, or 0 if the compaction has not finished."""
-    parts: "tuple[Compact, ...]" = ()
+    parts: tuple[Compact, ...] = ()
     """The steps that `of` has combined into this write. Batches between them stay, so `rows` may then have gaps."""
 
     @classmethod
-    def of(cls, steps: Sequence["Compact"]) -> "Compact":
+    def of(cls, steps: Sequence[Compact]) -> Compact:
         """Return one write for successive steps of a compaction. All are performed, or none; its fields cover them all.
 
         No step may be performed if an earlier one has failed: it could remove a tombstone whose key still has a value.
@@ -131,7 +131,7 @@ class Compact:
         )
 
     @property
-    def steps(self) -> "tuple[Compact, ...]":
+    def steps(self) -> tuple[Compact, ...]:
         """The write's parts, or else the write itself."""
         return self.parts or (self,)
 

@@ -80,7 +80,7 @@ class LocalBroker:
         return security.client_environment(self._running_in()) if self._is_secure else {}
 
     @property
-    def credentials(self) -> "grpc.ChannelCredentials | None":
+    def credentials(self) -> grpc.ChannelCredentials | None:
         """The credentials for clients in this process, or None if the broker is not secure."""
         from penstock.client.local import security  # noqa: PLC0415  see the package
 
@@ -115,7 +115,7 @@ class LocalBroker:
         self._address = address
         return self
 
-    def _configure(self, process: "subprocess.Popen[bytes]", folder: Path) -> str:
+    def _configure(self, process: subprocess.Popen[bytes], folder: Path) -> str:
         """Write the settings, and notify the node's process, which is already loading its code. Return the address."""
         from penstock.client.local import security  # noqa: PLC0415  see the package
         from penstock.client.local.plan import HOST, NodePlan, make_plan, node_config  # noqa: PLC0415
@@ -135,7 +135,7 @@ class LocalBroker:
                 process.stdin.flush()
         return node.bootstrap
 
-    def _await_serving(self, process: "subprocess.Popen[bytes]", log: Path) -> None:
+    def _await_serving(self, process: subprocess.Popen[bytes], log: Path) -> None:
         """Wait until the node's process reports that it serves."""
         deadline, output = time.monotonic() + self._start_timeout, b""
         out = process.stdout
@@ -152,7 +152,7 @@ class LocalBroker:
                     raise BrokerStartError(_story("the broker ended during its start", log))
                 output += chunk
 
-    def new_topic(self, partitions: int = 1, config: "Mapping[str, ConfigValue] | None" = None) -> str:
+    def new_topic(self, partitions: int = 1, config: Mapping[str, ConfigValue] | None = None) -> str:
         """Create a topic that no other test has, and return its name. `config`: as for `Admin.create_topic`."""
         from penstock.client import blocking  # noqa: PLC0415
 

@@ -47,10 +47,10 @@ def _take_alarm() -> None:
 def may_handle(frame: FrameType, event: str, argument: object) -> bool:
     """Return whether Python could run a handler at this event of a profile: as a function begins, or C code returns.
 
-    Only 3.14 does so after an `__enter__`. That breaks the locks of its own library, so only ours count.
+    It runs none after an `__enter__`.
     """
     if event == "c_return" and getattr(argument, "__name__", "") == "__enter__":
-        return sys.version_info < (3, 15) and in_penstock(frame)
+        return False
     return event in ("call", "c_return")
 
 

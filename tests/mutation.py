@@ -53,7 +53,7 @@ class Edit:
         finally:
             function.__code__ = intact
 
-    def apply_with(self, monkeypatch: "pytest.MonkeyPatch") -> None:
+    def apply_with(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Change the function until the test ends."""
         monkeypatch.setattr(self.function, "__code__", self._code())
 

@@ -7,7 +7,6 @@ must not turn green because a tool is gone: .ci/tools installs them, and LISTED 
 import os
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import TypeVar
 
 import pytest
 
@@ -59,10 +58,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.getgroup("penstock").addoption("--strict-skips", action="store_true", help=text)
 
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
-
-
-def _judged(report: Report, config: pytest.Config) -> Report:
+def _judged[Report: (pytest.TestReport, pytest.CollectReport)](report: Report, config: pytest.Config) -> Report:
     if config.option.strict_skips and report.skipped and not hasattr(report, "wasxfail"):
         _, _, reason = report.longrepr
         if not is_listed(report.nodeid.removeprefix("tests/"), reason):

@@ -6,7 +6,7 @@ partition's segments in tiered storage, which an index object lists.
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from penstock.backup.calls.leaders import BackupLeaders
 from penstock.backup.errors import BackupError
@@ -132,7 +132,6 @@ class BackupLogReader:
 
 # ---- Restoring a log, and other calls to its leader.
 
-Answer = TypeVar("Answer")
 
 RESTORE_METHOD = "/penstock.v1.BackupService/RestoreBatches"
 ATTEMPT_TIMEOUT_MS = 30_000
@@ -150,7 +149,7 @@ class LeaderCaller:
         self._topic_id = topic_id
         self._timeout_ms = timeout_ms
 
-    async def call(
+    async def call[Answer](
         self,
         rpc: Callable[[BrokerConnection], object],
         request: object,
@@ -178,7 +177,7 @@ class LeaderCaller:
             await clock.sleep_ms(backoff.next_ms())
             await refresh_leaders(self._session, max(1, left_ms))
 
-    async def _attempt(
+    async def _attempt[Answer](
         self, rpc: Callable[[BrokerConnection], object], request: object, returns: type[Answer]
     ) -> Answer:
         session = self._session

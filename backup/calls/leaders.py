@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from penstock.backup.formats.log_end import LogEnd, LogId
 from penstock.client.admin import topic_requests
@@ -26,7 +25,6 @@ RENEWAL_MS = 4_000
 """The time between two renewals of the lease, which lasts 15 s."""
 _LATE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 """The errors of a leader whose metadata differs from the backup's."""
-Answer = TypeVar("Answer")
 EndsOrErrors = Mapping[LogId, LogEnd | PenstockError]
 
 
@@ -72,11 +70,11 @@ class BackupLeaders:
         topic = self.topics.get(log.topic_id)
         return f"partition {log.partition} of {'a deleted topic' if topic is None else repr(topic.name)}"
 
-    async def call(self, node_id: int, method: str, request: object, returns: type[Answer]) -> Answer:
+    async def call[Answer](self, node_id: int, method: str, request: object, returns: type[Answer]) -> Answer:
         """Call a method of RestorePointService at one node, once."""
         return await self._at(node_id, _rpc(method), request, returns)
 
-    async def _at(
+    async def _at[Answer](
         self, node_id: int, rpc: Callable[[BrokerConnection], object], request: object, returns: type[Answer]
     ) -> Answer:
         address = self.session.metadata.catalog.brokers.get(node_id)
@@ -174,7 +172,7 @@ def logs_of(topics: Iterable[TopicDescription]) -> list[LogId]:
     return [LogId(topic.topic_id, at) for topic in topics for at in range(len(topic.partitions))]
 
 
-async def all_of(calls: Iterable[Awaitable[Answer]]) -> list[Answer]:
+async def all_of[Answer](calls: Iterable[Awaitable[Answer]]) -> list[Answer]:
     """Wait for all calls, also if one fails. Then return their answers, or raise the first error."""
     answers = []
     for outcome in await asyncio.gather(*calls, return_exceptions=True):

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from hashlib import sha256
 from itertools import chain
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import google_crc32c
 from google.protobuf.message import DecodeError
@@ -179,7 +179,6 @@ _PRIORITIES_LACKING = "its priorities (restore with version 0.21 to keep them)"
 """Manifests of version 0.21 have this note among the `other_topics` of a queue with priorities. It is no topic."""
 _NAMED_DEFAULT = "default_deliveries_named"
 """This setting of a queue is stored beside the others, since an older restore fails at a setting that it lacks."""
-_Entry = TypeVar("_Entry")
 FOLDER = "backups/"
 SUFFIX = ".json"
 SEGMENTS = "segments/"
@@ -212,7 +211,7 @@ class PartitionBackup:
     undecided, so they belong to this backup alone, and are not in the index."""
 
     @property
-    def stable(self) -> "PartitionBackup":
+    def stable(self) -> PartitionBackup:
         """The log up to the last stable offset: the part that a later backup or a tier may continue."""
         if self.stable_end is None:
             return self
@@ -383,7 +382,7 @@ def _text(backup: Any) -> str:
     return json.dumps(backup, sort_keys=True, separators=(",", ":"))
 
 
-def _entry(kind: type[_Entry], stored: dict[str, Any], **parsed: object) -> _Entry:
+def _entry[Entry](kind: type[Entry], stored: dict[str, Any], **parsed: object) -> Entry:
     """Return a part of a manifest, from those of its fields that this version knows."""
     return kind(**{name: value for name, value in stored.items() if name in kind.__annotations__} | parsed)
 

@@ -55,7 +55,7 @@ class IndexRow(NamedTuple):
         """The size of all segments."""
         return sum(entry.size_bytes for entry in self.entries)
 
-    def from_offset(self, log_start: int) -> "IndexRow":
+    def from_offset(self, log_start: int) -> IndexRow:
         """Return the row without the entries that end at or below an offset."""
         return self._replace(entries=tuple(entry for entry in self.entries if entry.end > log_start))
 

@@ -11,7 +11,7 @@ A store may answer with a listing that is empty or short, so one listing never p
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -52,7 +52,6 @@ from penstock.protocol.printable import printable
 PROBES_AT_ONCE = 16
 READS = 6
 """The most reads of an object whose content is wrong in another way each time."""
-_Parsed = TypeVar("_Parsed")
 NOTICE = "DO-NOT-DELETE.txt"
 """A location with tiers has this object. Its last line is the UUID of the cluster that may write there (rule 105)."""
 _NOTICE_TEXT = """\
@@ -216,7 +215,7 @@ class BackupRepository:
         read = partial(self.of_object, path, partial(self.store.read, path))
         return await confirmed(path, read, lambda content: (backup_format.decode_manifest(path, content), content))
 
-    async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
+    async def manifests(self) -> tuple[list[BackupManifest], list[DamagedObject]]:
         """Return the readable manifests, and the damaged ones."""
         readable: list[BackupManifest] = []
         damaged: list[DamagedObject] = []
@@ -354,7 +353,9 @@ class BackupRepository:
         return []
 
 
-async def confirmed(path: str, read: Callable[[], Awaitable[bytes]], parse: Callable[[bytes], _Parsed]) -> _Parsed:
+async def confirmed[Parsed](
+    path: str, read: Callable[[], Awaitable[bytes]], parse: Callable[[bytes], Parsed]
+) -> Parsed:
     """Read and parse. Raises DamagedObjectError only if two reads agree, since one may be garbled on its way."""
     wrong = set[str]()
     for _ in range(READS):

@@ -17,18 +17,17 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cache
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.client import green
 
 EXIT_WAIT_S = 10.0
 """The longest that the exit waits for the library's threads. They need only a turn on a processor."""
-_T = TypeVar("_T")
 _thread_state = threading.local()
 """Python clears this for a thread of the library as the last step before that thread leaves."""
 
 
-async def run_request(request: Callable[[], Awaitable[_T]]) -> _T:
+async def run_request[T](request: Callable[[], Awaitable[T]]) -> T:
     """Call and await `request` on the library's loop. It must await nothing but the library."""
     loop = _loop_of(os.getpid())
     if loop is None:
@@ -69,7 +68,7 @@ class _RequestLoop(asyncio.SelectorEventLoop):
         self._sentinels.add(weakref.ref(future.sentinel, self._sentinels.discard))
         return future
 
-    async def perform(self, request: Callable[[], Awaitable[_T]]) -> _T:
+    async def perform[T](self, request: Callable[[], Awaitable[T]]) -> T:
         """Make a request. From the exit on it never returns, as a daemon thread would only print the error."""
         self._requests.add(task := asyncio.current_task())
         try:
@@ -79,7 +78,7 @@ class _RequestLoop(asyncio.SelectorEventLoop):
             except asyncio.CancelledError:
                 if not self._is_exiting:
                     raise
-            return await asyncio.Future[_T]()
+            return await asyncio.Future[T]()
         finally:
             self._requests.discard(task)
 
@@ -91,7 +90,7 @@ class _RequestLoop(asyncio.SelectorEventLoop):
         await asyncio.sleep(0)  # the futures' callbacks tell the library
         gone: SimpleQueue[object] = SimpleQueue()
         living = filter(None, (reference() for reference in self._sentinels.copy()))
-        for _ in [weakref.ref(sentinel, gone.put) for sentinel in living]:
+        for _ in [weakref.ref(one, gone.put) for one in living]:
             gone.get()
         await asyncio.sleep(0)  # the callbacks that its threads have scheduled are the library's code too
 

@@ -18,7 +18,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from penstock._extras import install_command
@@ -278,7 +278,6 @@ _PLAIN_NAME = re.compile(r"[\w./-]*", re.ASCII)
 """The library escapes some other characters, which moves a name to another place in the order."""
 
 _LOG = logging.getLogger("penstock.client")
-_T = TypeVar("_T")
 
 
 class _S3RequestError(BackupError):
@@ -461,7 +460,7 @@ class S3ObjectStore:
                 raise
             return b""
 
-    async def _get(self, name: str, request: Awaitable[_T]) -> _T:
+    async def _get[T](self, name: str, request: Awaitable[T]) -> T:
         try:
             return await request
         except _S3RequestError as error:
@@ -568,7 +567,7 @@ class S3ObjectStore:
             if not error.is_missing:
                 raise
 
-    async def _repeated(self, request: Callable[[], Awaitable[_T]], *, once: bool = False) -> _T:
+    async def _repeated[T](self, request: Callable[[], Awaitable[T]], *, once: bool = False) -> T:
         """Make a request until it succeeds, fails for a reason that lasts, or has failed for RETRY_TIMEOUT."""
         patience_s, backoff = RETRY_TIMEOUT.total_seconds(), Backoff(random, FIRST_PAUSE_MS, LONGEST_PAUSE_MS)
         first_failure_s = None

@@ -28,7 +28,7 @@ class StoredSegment(NamedTuple):
     entry: IndexEntry | None = None
 
     @classmethod
-    def of(cls, entry: IndexEntry, partition: int) -> "StoredSegment":
+    def of(cls, entry: IndexEntry, partition: int) -> StoredSegment:
         """Return the segment of an index's entry."""
         return cls(entry.segment(partition), entry)
 
@@ -106,7 +106,7 @@ class SavedLogs:
         """By the topic's id in hexadecimal digits, and the partition."""
 
     @classmethod
-    async def open(cls, manifest: BackupManifest, indexes: IndexReader) -> "SavedLogs":
+    async def open(cls, manifest: BackupManifest, indexes: IndexReader) -> SavedLogs:
         """Read the catalog of a backup. Raises DamagedObjectError."""
         return cls(manifest, await indexes.read(manifest.catalog) if manifest.catalog else None, indexes)
 

@@ -325,7 +325,7 @@ class _Timeline:
             for topic_id in backup.omitted or ():
                 self.omissions[topic_id].append(position)
 
-    def witnesses(self, topic_id: str, last: BackupOutline) -> "_Witnesses":
+    def witnesses(self, topic_id: str, last: BackupOutline) -> _Witnesses:
         """Return the witnesses for a topic whose last backup is `last`."""
         start = bisect_right(self.backups, last.name, key=lambda backup: backup.name)
         return _Witnesses(self, start, frozenset(at for at in self.omissions.get(topic_id, ()) if at >= start))

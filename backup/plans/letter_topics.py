@@ -5,11 +5,8 @@ Such a topic is named `QUEUE.__dead__.TOPIC`, and holds copies of the records of
 
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
-from typing import TypeVar
 
 from penstock.protocol.dead_letter_rules import dead_letter_topic_of, origin_topic
-
-_Value = TypeVar("_Value")
 
 
 def is_letters_of(name: str, topic: str) -> bool:
@@ -35,6 +32,6 @@ def new_name(name: str, renames: Mapping[str, str]) -> str | None:
     return None if new is None else dead_letter_topic_of(queue, None, new)
 
 
-def changes_for(name: str, changes: Mapping[str, _Value]) -> Mapping[str, _Value]:
+def changes_for[Value](name: str, changes: Mapping[str, Value]) -> Mapping[str, Value]:
     """Return what a topic gets of the settings that an operator gives all copies. They could delete dead letters."""
     return {} if origin_topic(name) else changes

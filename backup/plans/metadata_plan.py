@@ -6,7 +6,6 @@ the cluster's.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias
 
 from penstock.backup.plans.acl_text import acl_text
 from penstock.backup.plans.state_kinds import (
@@ -24,7 +23,7 @@ from penstock.protocol.lineage import UNKNOWN_ORIGIN
 from penstock.protocol.prefix_quotas import overlapping_prefix
 from penstock.v1 import access_service_pb2
 
-SubjectVersion: TypeAlias = tuple[str, int]
+type SubjectVersion = tuple[str, int]
 RESERVED = "__reserved"
 """The subject of the placeholder with which the entries use up the ids of schemas that were deleted for good."""
 _KINDS = {"allocate_producer_ids": PRODUCER_IDS, "alter_quotas": QUOTAS, "alter_acls": ACLS, "alter_users": USERS}

@@ -7,9 +7,6 @@ all that its contents refer to. So a kind is written after the kinds that it ref
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import TypeVar
-
-Step = TypeVar("Step")
 
 
 class CopyTool(Enum):
@@ -27,7 +24,7 @@ class StateKind:
     stored_in: tuple[str, ...]
     """Fields of MetadataImage, and record types of internal topics as TOPIC.TYPE."""
     carried_by: tuple[CopyTool, ...] = ()
-    refers_to: tuple["StateKind", ...] = ()
+    refers_to: tuple[StateKind, ...] = ()
     conflict: str = ""
     """The case in which a restore is refused. In all others, what the target has stays as it is."""
 
@@ -99,7 +96,7 @@ IN_ENTRIES = (SCHEMAS, QUOTAS, PREFIX_QUOTAS, ACLS, USERS, PRODUCER_IDS)
 """The kinds that one call of ReadMetadata returns together."""
 
 
-def walk(tool: CopyTool, steps: Mapping[StateKind, Step]) -> list[tuple[StateKind, Step]]:
+def walk[Step](tool: CopyTool, steps: Mapping[StateKind, Step]) -> list[tuple[StateKind, Step]]:
     """Return the steps in the order for writing. Raises LookupError unless they are for exactly the tool's kinds."""
     kinds = [kind for kind in STATE_KINDS if tool in kind.carried_by]
     if odd := sorted(kind.name for kind in steps.keys() ^ set(kinds)):

@@ -5,7 +5,6 @@ records are read for their ids only if the two registries would differ after the
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import TypeAlias
 
 from google.protobuf.message import DecodeError
 
@@ -37,7 +36,7 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.wording import some
 from penstock.v1.schema_service_pb2 import ImportSchemasRequest
 
-FindSchemaIds: TypeAlias = Callable[[MetadataEntries, Collection[int]], Awaitable[Mapping[int, str]]]
+type FindSchemaIds = Callable[[MetadataEntries, Collection[int]], Awaitable[Mapping[int, str]]]
 """Reads the records to be restored. Returns the ids that SchemaIdFinder finds, each with a topic that has it."""
 
 _ADVICE = "Restore into a new cluster"

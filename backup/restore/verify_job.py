@@ -40,7 +40,7 @@ class Damage(NamedTuple):
 @asynccontextmanager
 async def leased_verify_job(
     repository: BackupRepository, name: str | None, before: BackupBefore | None = None
-) -> AsyncIterator["VerifyJob"]:
+) -> AsyncIterator[VerifyJob]:
     """Yield the job for one backup, by its name or its time, or for all. None of them is pruned meanwhile."""
 
     async def choose() -> BackupManifest:

@@ -26,7 +26,7 @@ class Queue:
     node_id: int
     """The node that coordinates the queue."""
     address: str
-    stub: "QueueServiceAsyncStub"
+    stub: QueueServiceAsyncStub
 
     async def take(self, most: int, wait_s: float, done: Sequence[pb.Job] = ()) -> Sequence[pb.Job]:
         """Settle jobs as done, and take others. Raises RuntimeError unless each settlement is confirmed."""

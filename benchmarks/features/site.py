@@ -73,7 +73,7 @@ class Site:
         admin = blocking.Admin(self.address, timeout_ms=int(WAIT_S * 1000), credentials=self.credentials)
         return self.stack.enter_context(admin)
 
-    def other(self, name: str, nodes: int = 1, **plan: Any) -> "Site":
+    def other(self, name: str, nodes: int = 1, **plan: Any) -> Site:
         """Return another cluster, which is the same for each call with that name. `plan` has fields of ClusterPlan."""
         if name not in self._others:
             self._others[name] = Site(self.folder / name, self.stack, self._meter, nodes, **plan)

@@ -27,7 +27,7 @@ class Flooded(NamedTuple):
     bytes_s: float
 
 
-async def flood(servers: str, topic: str, producers: int, seconds: float, buffer_bytes: int) -> "Flood":
+async def flood(servers: str, topic: str, producers: int, seconds: float, buffer_bytes: int) -> Flood:
     """Start the processes, and wait until all are ready."""
     pipe = asyncio.subprocess.PIPE
     command = [sys.executable, "-m", __name__, servers, topic, str(seconds), str(buffer_bytes)]

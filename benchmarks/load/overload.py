@@ -42,7 +42,7 @@ class Marks(NamedTuple):
     records: int
 
     @classmethod
-    async def of(cls, admin: Admin) -> "Marks":
+    async def of(cls, admin: Admin) -> Marks:
         """Read the counters from the cluster."""
         brokers = (await admin.describe_cluster()).brokers
         partitions = [one for topic in (HEAVY, SMALL) for one in (await admin.describe_topic(topic)).partitions]

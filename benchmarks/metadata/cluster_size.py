@@ -66,7 +66,7 @@ class Work(NamedTuple):
         """The share of a core that they have used."""
         return self.cpu_s / self.seconds
 
-    def for_a_record(self, rest: "Work") -> str:
+    def for_a_record(self, rest: Work) -> str:
         """Describe the cost of one record, without what the nodes do at rest."""
         cpu_ms = 1000 * (self.cpu_s - rest.cores * self.seconds) / self.records
         commits = (self.commits - rest.commits / rest.seconds * self.seconds) / self.records

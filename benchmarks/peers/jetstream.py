@@ -43,12 +43,12 @@ Publish = Literal["fast", "async"]
 """How `throughput` publishes: see the client's throughput.go."""
 
 
-def system(name: str) -> "JetStream":
+def system(name: str) -> JetStream:
     """Return the servers of 'jetstream' or 'jetstream-synced', not started yet."""
     return JetStream(name)
 
 
-def driver(name: str) -> "JetStreamDriver":  # noqa: ARG001 - both are driven alike
+def driver(name: str) -> JetStreamDriver:  # noqa: ARG001 - both are driven alike
     """Return the client."""
     return JetStreamDriver()
 

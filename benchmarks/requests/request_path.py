@@ -98,7 +98,7 @@ class Logs:
 class StreamEnd:
     """One end of a gRPC stream: the client's call, or the server's context."""
 
-    def __init__(self, incoming: "asyncio.Queue[Any]", outgoing: "asyncio.Queue[Any]") -> None:
+    def __init__(self, incoming: asyncio.Queue[Any], outgoing: asyncio.Queue[Any]) -> None:
         self._incoming, self._outgoing = incoming, outgoing
 
     def read(self) -> Awaitable[Any]:
@@ -159,7 +159,7 @@ class Caller:
         """Keep the admission, for as long as the benchmark takes."""
         self.admission, admission.until_s = admission, math.inf
 
-    def send(self) -> "asyncio.Future[bytes]":
+    def send(self) -> asyncio.Future[bytes]:
         """Return the future of the response."""
         self._answer = self._loop.create_future()
         if not self._turn:
@@ -208,7 +208,7 @@ class Socket(asyncio.Transport):
         self._connection = KafkaConnection(shared)
         self._connection.connection_made(self)
 
-    def send(self) -> "asyncio.Future[bytes]":
+    def send(self) -> asyncio.Future[bytes]:
         """Return the future of the response."""
         self._answer = self._loop.create_future()
         self._connection.get_buffer(-1)[: len(self._request)] = self._request

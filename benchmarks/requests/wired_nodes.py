@@ -36,7 +36,7 @@ FAILED = 70
 class Wire:
     """One side of a stream. It has the methods of gRPC's contexts and calls that nodes use."""
 
-    def __init__(self, inbox: "asyncio.Queue[bytes]", outbox: "asyncio.Queue[bytes]", parse: Callable[[bytes], Any]):
+    def __init__(self, inbox: asyncio.Queue[bytes], outbox: asyncio.Queue[bytes], parse: Callable[[bytes], Any]):
         self._inbox = inbox
         self._outbox = outbox
         self._parse = parse
@@ -86,7 +86,7 @@ class Channel:
 class WiredNode:
     """Store, writer and replicas of one node."""
 
-    def __init__(self, node_id: int, folder: Path, nodes: "dict[int, WiredNode]", *, in_loop: bool) -> None:
+    def __init__(self, node_id: int, folder: Path, nodes: dict[int, WiredNode], *, in_loop: bool) -> None:
         """With `in_loop`, commits run in the event loop, hidden from a profiler, and are the same in each run."""
         path = folder / str(node_id)
         Store.format(path, cluster_id="c", node_id=node_id)

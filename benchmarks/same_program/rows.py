@@ -3,13 +3,12 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeAlias
 
 from benchmarks.same_program import java_tools, librdkafka, streams
 from benchmarks.same_program.jvm import Jvm
 from benchmarks.same_program.work import Done, Work
 
-Program: TypeAlias = Callable[[Jvm, Work], Done]
+type Program = Callable[[Jvm, Work], Done]
 
 
 @dataclass(frozen=True, slots=True)

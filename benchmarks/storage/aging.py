@@ -233,7 +233,7 @@ class Round(NamedTuple):
         memory = f"mean {statistics.fmean(self.memory_mib):.0f} MiB, max {max(self.memory_mib):.0f}"
         return f"{self.mb_per_s:.0f} MB/s; small batches {_latencies(self.times_ms)}; own memory {memory}"
 
-    def over(self, other: "Round") -> str:
+    def over(self, other: Round) -> str:
         """Return the ratios to another round."""
         speed, p99 = self.mb_per_s / other.mb_per_s, _p99(self.times_ms) / _p99(other.times_ms)
         memory = statistics.fmean(self.memory_mib) / statistics.fmean(other.memory_mib)

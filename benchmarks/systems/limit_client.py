@@ -6,7 +6,7 @@ It does what Penstock's producer does, without metadata, retries, sequence numbe
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Self, TypeAlias
+from typing import Any, Self
 
 import grpc
 import grpc.aio
@@ -20,9 +20,9 @@ BUFFER_BYTES = 64 * 1024 * 1024
 RECORD_OVERHEAD = 26
 """The overhead that Penstock's accumulator counts per record, so that batches hold equally many."""
 
-OnRecord: TypeAlias = Callable[[int, int], None]
+type OnRecord = Callable[[int, int], None]
 """Called with partition and offset."""
-OnBatch: TypeAlias = Callable[[int, int, int], None]
+type OnBatch = Callable[[int, int, int], None]
 """Called with partition, base offset and number of records."""
 
 
@@ -31,7 +31,7 @@ class Batch:
 
     __slots__ = ("add", "count", "lane", "payload", "record_set", "size", "waiters")
 
-    def __init__(self, lane: "Lane") -> None:
+    def __init__(self, lane: Lane) -> None:
         self.lane = lane
         self.record_set = pb.RecordSet()
         self.add = self.record_set.records.add
@@ -53,7 +53,7 @@ class Lane:
 
     __slots__ = ("closed", "in_flight", "is_due", "link", "open", "partition")
 
-    def __init__(self, link: "Link", partition: int) -> None:
+    def __init__(self, link: Link, partition: int) -> None:
         self.link = link
         self.partition = partition
         self.open: Batch | None = None

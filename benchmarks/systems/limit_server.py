@@ -40,7 +40,7 @@ from benchmarks.systems.limit_wire import (
 class Sink:
     """The leader's side of a stream to a follower."""
 
-    def __init__(self, server: "Server", address: str) -> None:
+    def __init__(self, server: Server, address: str) -> None:
         self._server = server
         self._channel = grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)
         self._call: Any = self._channel.stream_stream(method(PUSH))(wait_for_ready=True)

@@ -13,7 +13,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import lmdb
 
@@ -26,7 +26,7 @@ CHUNK_BYTES = 1024 * 1024
 _KEY = struct.Struct(">Q")
 _FAILED = 70
 
-Work: TypeAlias = tuple[bool, Outbox, bytes]
+type Work = tuple[bool, Outbox, bytes]
 """Whether this server leads the partitions, the outbox for the answer, and the message."""
 
 

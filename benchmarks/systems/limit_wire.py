@@ -74,7 +74,7 @@ def _messages(parts: list[bytes]) -> list[bytes]:
     return messages
 
 
-async def end(*tasks: "asyncio.Task[Any]") -> None:
+async def end(*tasks: asyncio.Task[Any]) -> None:
     """Cancel tasks and wait for them."""
     for task in tasks:
         task.cancel()

@@ -38,7 +38,7 @@ class StaleMetadataRead:
             if name in names:
                 yield from self._of_topic(facts, names[name], descriptions)
 
-    def _of_topic(self, facts: Facts, topic: "_Topic", descriptions: list[Description]) -> Iterator[Anomaly]:
+    def _of_topic(self, facts: Facts, topic: _Topic, descriptions: list[Description]) -> Iterator[Anomaly]:
         """Check each description, in order, against the last changes that were acknowledged to its process before."""
         topic.learn(descriptions)
         last_changes: dict[tuple[int, str], Change] = {}

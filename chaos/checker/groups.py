@@ -82,7 +82,7 @@ class ZombieCommit:
                     text = f"{who} committed {commit.offset} of {_share(facts, share)}: {why}"
                     yield at(facts, self.kind, text, share.spot, operation_of(commit))
 
-    def _why(self, facts: Facts, commit: Commit, by_generation: "_Later") -> str | None:
+    def _why(self, facts: Facts, commit: Commit, by_generation: _Later) -> str | None:
         if commit.granted == NEVER_GRANTED:
             return "it never owned it"
         if not commit.is_held:

@@ -1,11 +1,7 @@
 """Maps names that occur often in a history (processes, partitions, keys) to numbers, which the checker stores."""
 
-from typing import Generic, TypeVar
 
-N = TypeVar("N")
-
-
-class Names(Generic[N]):
+class Names[N]:
     """Numbers names from 0, in the order in which they are added."""
 
     def __init__(self) -> None:

@@ -1,12 +1,9 @@
 """A lookup for the checks in `watermarks`: the highest offset that is known in a leader epoch or any lower one."""
 
 from bisect import bisect_left, bisect_right
-from typing import Generic, TypeVar
-
-W = TypeVar("W")
 
 
-class Stairs(Generic[W]):
+class Stairs[W]:
     """A step function from leader epochs to their highest known offsets, with the evidence ("witness") for each.
 
     Invariant: epochs and offsets both rise strictly. An entry that a lower epoch already covers is left out. So lookups

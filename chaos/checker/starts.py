@@ -9,7 +9,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from penstock.chaos.checker.anomaly import at
 from penstock.chaos.checker.ends import End
@@ -17,8 +17,6 @@ from penstock.chaos.checker.facts import Facts
 from penstock.chaos.checker.trims import Trim
 from penstock.chaos.checker.verdict import Anomaly, Operation
 from penstock.chaos.checker.writes import FAIL, NEVER, OK, ONCE, UNKNOWN
-
-K = TypeVar("K")
 
 RECORD_BYTES = 256
 """The most space that a record takes in a log in addition to its key and value, even alone in its batch."""
@@ -175,7 +173,7 @@ def _client(facts: Facts, process: int) -> str:
     return facts.processes[process].rpartition(".")[0]
 
 
-def _keep_highest(known: dict[K, Trim], key: K, trim: Trim) -> None:
+def _keep_highest[K](known: dict[K, Trim], key: K, trim: Trim) -> None:
     former = known.get(key)
     if former is None or former.log_start < trim.log_start:
         known[key] = trim

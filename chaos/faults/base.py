@@ -43,10 +43,10 @@ class Site:
     """The environment in which faults are injected."""
 
     cluster: Cluster
-    roles: "Roles"
-    links: "Links | None" = None
+    roles: Roles
+    links: Links | None = None
     """None if there are no proxies."""
-    disks: "Disks | None" = None
+    disks: Disks | None = None
     """None if this program does not control the nodes' disks."""
     folder: Path = Path()
     """A folder for files that faults need."""
@@ -54,9 +54,9 @@ class Site:
     """Empty if the workload has no consumer groups."""
     queues: tuple[str, ...] = ()
     """The names of the workload's queues."""
-    mirror: "MirrorSite | None" = None
+    mirror: MirrorSite | None = None
     """None if the run has one cluster."""
-    tier: "Tier | None" = None
+    tier: Tier | None = None
     """None if the run has no tiered topics."""
 
 
@@ -66,7 +66,7 @@ class MirrorSite:
 
     clusters: Mapping[str, Site]
     """The clusters by name. Only the mirror connects through the proxies that the nodes advertise."""
-    service: "MirrorService"
+    service: MirrorService
     lost: set[str] = field(default_factory=set)
     """Clusters whose nodes no fault may start again."""
     starting: asyncio.Lock = field(default_factory=asyncio.Lock)

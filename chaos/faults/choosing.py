@@ -3,12 +3,10 @@
 Each function returns at least one running node, and the reason for the choice. Raises FaultError if none is running.
 """
 
-from typing import TypeAlias
-
 from penstock.chaos.faults.base import FaultError, Params, Site
 from penstock.chaos.faults.targets import running_in_order
 
-Chosen: TypeAlias = tuple[list[int], str]
+type Chosen = tuple[list[int], str]
 
 
 async def leader(site: Site, params: Params) -> Chosen:

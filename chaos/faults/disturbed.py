@@ -158,7 +158,7 @@ class CutLinks:
         """The links' traffic counters right after the cut. `_before` has them from before it."""
 
     @classmethod
-    async def begin(cls, links: Links, effect: Effect, cutting: Cutting, owner: str) -> "CutLinks":
+    async def begin(cls, links: Links, effect: Effect, cutting: Cutting, owner: str) -> CutLinks:
         """Cut the links. If this fails half way, restore them."""
         cut = cls(links, effect, cutting, owner)
         cut._before = await links.traffic(cutting.streams)
@@ -222,7 +222,7 @@ class StrainedLinks:
         self._watching: asyncio.Task[None] | None = None
 
     @classmethod
-    async def begin(cls, links: Links, effect: Effect, strain: Strain, owner: str, *, breaks: bool) -> "StrainedLinks":
+    async def begin(cls, links: Links, effect: Effect, strain: Strain, owner: str, *, breaks: bool) -> StrainedLinks:
         """Add the toxics. If this fails half way, remove them."""
         strained = cls(links, effect, strain, owner)
         strained._before = await links.traffic(strain.links)

@@ -1,13 +1,12 @@
 """Decides from the traffic counters of the proxies (links) whether a network fault had an effect. Pure."""
 
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from penstock.chaos.faults.base import Hit
 from penstock.chaos.links import Link
 from penstock.chaos.traffic import Traffic
 
-Snapshot: TypeAlias = Mapping[Link, Traffic]
+type Snapshot = Mapping[Link, Traffic]
 
 
 def of_cut(before: Snapshot, cut: Snapshot, at_end: Snapshot, healed: Snapshot) -> Hit:

@@ -10,7 +10,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 from penstock.chaos.cluster import Action, ClusterError
 from penstock.chaos.disks import Disks
@@ -22,7 +22,7 @@ from penstock.chaos.faults.targets import do_all, draw_order, goes_on, named, ru
 
 BACK_TIMEOUT_S = 5.0
 """How long a disk may stay in use before its node is killed again: another fault may have started it."""
-Files: TypeAlias = Mapping[Path, tuple[int, int, int]]
+type Files = Mapping[Path, tuple[int, int, int]]
 """Size, blocks and modification time of each file."""
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping
-from typing import ParamSpec, TypeVar
 
 from penstock.chaos.cluster import Action
 from penstock.chaos.disks import DiskError, Disks
@@ -22,8 +21,6 @@ CHOICES: Mapping[str, Callable[[Site, Params], Awaitable[Chosen]]] = {
     "controller": choosing.controller,
     "drawn": choosing.drawn,
 }
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def draw_one(rng: random.Random, shape: Shape) -> dict[str, object]:
@@ -48,7 +45,7 @@ def missing_here(site: Site, reason: Callable[[Disks], str | None], *actions: Ac
     return NOT_OURS if site.disks is None else reason(site.disks) or needs(site, *actions)
 
 
-async def blocking(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def blocking[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run blocking work in a thread. Errors of disks are raised as FaultError."""
     try:
         return await asyncio.to_thread(work, *args, **kwargs)
@@ -56,7 +53,7 @@ async def blocking(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T
         raise FaultError(str(error)) from error
 
 
-async def while_down(site: Site, node_id: int, work: Callable[[], Awaitable[T]]) -> T:
+async def while_down[T](site: Site, node_id: int, work: Callable[[], Awaitable[T]]) -> T:
     """Kill the node and do work on its disk. Repeat this if another fault started the node meanwhile."""
     for attempt in range(ATTEMPTS):
         if await site.cluster.is_running(node_id):

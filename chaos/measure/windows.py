@@ -44,7 +44,7 @@ class Fault:
     evidence: str = ""
     unrepaired: str = ""
 
-    def overlaps(self, other: "Fault") -> bool:
+    def overlaps(self, other: Fault) -> bool:
         """Whether both were active at the same time."""
         return self.inject < other.healed and other.inject < self.healed
 

@@ -90,11 +90,11 @@ class _Open:
 class Writes:
     """A table of writes. `f` and `host` are indices of WRITES and `hosts`. `completed` is NaN without a completion."""
 
-    f: "array[int]" = field(default_factory=lambda: array("B"))
-    host: "array[int]" = field(default_factory=lambda: array("H"))
-    invoked: "array[float]" = field(default_factory=lambda: array("d"))
-    completed: "array[float]" = field(default_factory=lambda: array("d"))
-    outcome: "array[int]" = field(default_factory=lambda: array("B"))
+    f: array[int] = field(default_factory=lambda: array("B"))
+    host: array[int] = field(default_factory=lambda: array("H"))
+    invoked: array[float] = field(default_factory=lambda: array("d"))
+    completed: array[float] = field(default_factory=lambda: array("d"))
+    outcome: array[int] = field(default_factory=lambda: array("B"))
     hosts: list[str] = field(default_factory=list)
     _open: dict[int, _Open] = field(default_factory=dict)
     _host_index: dict[str, int] = field(default_factory=dict)

@@ -42,13 +42,13 @@ def live(plan: SenderPlan, connection: socket.socket, reader: Iterable[bytes]) -
         voice.ended(error)
 
 
-def _read(reader: Iterable[bytes], orders: "queue.SimpleQueue[dict[str, Any]]") -> None:
+def _read(reader: Iterable[bytes], orders: queue.SimpleQueue[dict[str, Any]]) -> None:
     for line in reader:
         orders.put(json.loads(line))
     os._exit(1)  # the runner has ended
 
 
-def _next(orders: "queue.SimpleQueue[dict[str, Any]]", producer: Producer) -> dict[str, Any]:
+def _next(orders: queue.SimpleQueue[dict[str, Any]], producer: Producer) -> dict[str, Any]:
     """Wait for an order, and report outcomes meanwhile. Raises KafkaException if the producer has failed for good."""
     while True:
         producer.poll(0)

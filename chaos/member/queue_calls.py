@@ -1,7 +1,6 @@
 """Reports the Take and Settle calls of a chaos run's queue worker, with their answers, for the run's history."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 from penstock.chaos.history import value_of
 from penstock.chaos.member.jobs import Taken, WorkerVoice
@@ -14,7 +13,6 @@ _ACTION_NAMES = {number: name for name, number in ACTIONS.items()}
 _RESULT_NAMES = {
     number: name.removeprefix("SETTLEMENT_RESULT_").lower() for name, number in pb.SettlementResult.items()
 }
-Response = TypeVar("Response", pb.TakeResponse, pb.SettleResponse)
 
 
 class QueueCalls:
@@ -29,7 +27,7 @@ class QueueCalls:
         """Return how the history names a delivery."""
         return self._taken[receipt]
 
-    async def make(
+    async def make[Response: (pb.TakeResponse, pb.SettleResponse)](
         self, request: pb.TakeRequest | pb.SettleRequest, send: Callable[[], Awaitable[Response]]
     ) -> Response:
         """Make one call by `send`, and return its answer."""

@@ -188,8 +188,8 @@ async def _send(plan: SenderPlan, voice: Voice, orders: Orders) -> None:
         await producer.stop()
 
 
-def _outcome(voice: Voice, value: int) -> Callable[["asyncio.Future[Any]"], None]:
-    def tell(future: "asyncio.Future[Any]") -> None:
+def _outcome(voice: Voice, value: int) -> Callable[[asyncio.Future[Any]], None]:
+    def tell(future: asyncio.Future[Any]) -> None:
         error = None if future.cancelled() else future.exception()
         if future.cancelled() or error is not None:
             voice.not_sent(value, error if isinstance(error, Exception) else TimeoutError("cancelled"))

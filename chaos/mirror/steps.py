@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.chaos.cluster import Action
 from penstock.chaos.faults import registry
@@ -62,7 +62,6 @@ KILLED_WITHIN_S = 0.3
 """A promotion that is to be interrupted is killed within this time after it has begun on a topic."""
 TOLD_CHARS = 600
 """How much of a failed command's output is recorded, from its end."""
-T = TypeVar("T")
 
 
 class _GivenUpError(Exception):
@@ -378,7 +377,7 @@ class MirrorSteps:
         while self._planned_s < share * self._scenario.duration_s:  # noqa: ASYNC110  it changes with each wave
             await asyncio.sleep(RETRY_S)
 
-    async def _retry(self, failure: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, failure: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat requests until they succeed."""
         began_s = self._recorder.now()
         while True:

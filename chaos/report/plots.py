@@ -71,7 +71,7 @@ def rows_of(spans: Sequence[tuple[float, float]]) -> list[int]:
     return rows
 
 
-def _draw(measures: Json) -> "Figure":
+def _draw(measures: Json) -> Figure:
     from matplotlib.figure import Figure  # noqa: PLC0415  slow
 
     faults = [fault for fault in measures["faults"] if fault["status"] != "skipped"]
@@ -112,7 +112,7 @@ def _color(fault: Json) -> str:
     return HIT if words.fault_hit(fault) == "hit" else NOT_HIT
 
 
-def _fault_bars(axes: "Axes", faults: Sequence[Json], rows: Sequence[int], duration: float) -> None:
+def _fault_bars(axes: Axes, faults: Sequence[Json], rows: Sequence[int], duration: float) -> None:
     for fault, row in zip(faults, rows, strict=True):
         start, end = fault["inject"], _end(fault, duration)
         bar = axes.barh(row, end - start, left=start, height=0.86, color=_color(fault), alpha=0.45, linewidth=0)
@@ -126,7 +126,7 @@ def _fault_bars(axes: "Axes", faults: Sequence[Json], rows: Sequence[int], durat
     axes.set_ylabel("faults", rotation=0, ha="right", va="center")
 
 
-def _throughput(axes: "Axes", series: Json) -> None:
+def _throughput(axes: Axes, series: Json) -> None:
     kinds = (("acknowledged", "acked", ACKED), ("unknown", "unknown", UNKNOWN), ("failed", "failed", FAILED))
     rates = [[count / series["bin_s"] for count in series[name]["all"]] for _, name, _ in kinds]
     axes.stackplot(
@@ -142,7 +142,7 @@ def _throughput(axes: "Axes", series: Json) -> None:
     axes.legend(loc="upper left", bbox_to_anchor=(0, 1.12), ncols=3, frameon=False, fontsize=8)
 
 
-def _latency(axes: "Axes", series: Json) -> None:
+def _latency(axes: Axes, series: Json) -> None:
     drawn = (("p50", "p50_ms", "#2c7a4b"), ("p99", "p99_ms", "#b3541e"), ("max", "max_ms", "#c9c9c9"))
     for order, (label, name, color) in enumerate(drawn):
         values = [nan if value is None else max(value, 0.01) for value in series[name]]
@@ -164,7 +164,7 @@ def _latency(axes: "Axes", series: Json) -> None:
     axes.legend(loc="upper left", bbox_to_anchor=(0, 1.14), ncols=3, frameon=False, fontsize=8)
 
 
-def _reading(axes: "Axes", series: Json, queues: Sequence[Json]) -> None:
+def _reading(axes: Axes, series: Json, queues: Sequence[Json]) -> None:
     """Draw the records that were read, or the jobs that were done if the run has queues."""
     columns = [queue["done"] for queue in queues] or [series["records_read"]]
     rates = [sum(counts) / series["bin_s"] for counts in zip(*columns, strict=True)]
@@ -173,7 +173,7 @@ def _reading(axes: "Axes", series: Json, queues: Sequence[Json]) -> None:
     _limit(axes, rates)
 
 
-def _limit(axes: "Axes", rates: Sequence[float]) -> None:
+def _limit(axes: Axes, rates: Sequence[float]) -> None:
     """Limit the axis, so that rare bursts do not flatten the rest. Show the highest value as text."""
     highest = max(rates)
     usual = sorted(rates)[int(len(rates) * USUAL_SHARE)] * ROOM
@@ -183,13 +183,13 @@ def _limit(axes: "Axes", rates: Sequence[float]) -> None:
         axes.text(1, 1, caption, transform=axes.transAxes, ha="right", va="bottom", fontsize=8, color="#555555")
 
 
-def _shade(all_axes: "Sequence[Axes]", faults: Sequence[Json], duration: float) -> None:
+def _shade(all_axes: Sequence[Axes], faults: Sequence[Json], duration: float) -> None:
     for axes in all_axes:
         for fault in faults:
             axes.axvspan(fault["inject"], _end(fault, duration), color=_color(fault), alpha=0.13, linewidth=0, zorder=0)
 
 
-def _phases(all_axes: "Sequence[Axes]", measures: Json) -> None:
+def _phases(all_axes: Sequence[Axes], measures: Json) -> None:
     for phase in measures["phases"]:
         for axes in all_axes:
             axes.axvline(phase["time"], color="#666666", linewidth=0.7, linestyle=":")
@@ -212,7 +212,7 @@ def _times(series: Json) -> list[float]:
     return [index * series["bin_s"] for index in range(len(series["records_read"]))]
 
 
-def _svg(figure: "Figure") -> str:
+def _svg(figure: Figure) -> str:
     buffer = io.StringIO()
     figure.savefig(buffer, format="svg", metadata={"Date": None})
     text = buffer.getvalue()

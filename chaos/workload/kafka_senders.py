@@ -50,7 +50,7 @@ class KafkaSender(Process):
             producer.poll(0)
         await self._end(producer)
 
-    async def _end(self, producer: "Producer") -> None:
+    async def _end(self, producer: Producer) -> None:
         """Wait until each record has an outcome: the library gives up after its timeout."""
         since = self.recorder.now()
         while producer.flush(0) and self._in_flight:
@@ -58,7 +58,7 @@ class KafkaSender(Process):
                 raise WorkloadError(f"{self.name}: librdkafka has left {self._in_flight} records without an outcome")
             await asyncio.sleep(TICK_S)
 
-    def _send(self, producer: "Producer", partition: TopicPartition) -> None:
+    def _send(self, producer: Producer, partition: TopicPartition) -> None:
         value = self.recorder.next_value()
         self.common.wrote(partition)
         pending = self.invoke(
@@ -70,7 +70,7 @@ class KafkaSender(Process):
         producer.produce(partition.topic, record, partition=partition.partition, on_delivery=on_delivery)
 
     def _on_delivery(
-        self, pending: Pending, partition: TopicPartition, error: "KafkaError | None", message: "Message"
+        self, pending: Pending, partition: TopicPartition, error: KafkaError | None, message: Message
     ) -> None:
         """Record the outcome of a record. Called once for each."""
         self._in_flight -= 1

@@ -111,7 +111,7 @@ class Nursery:
         self._lives: set[Life] = set()
         self._process: subprocess.Popen[bytes] | None = None
 
-    async def __aenter__(self) -> "Nursery":
+    async def __aenter__(self) -> Nursery:
         await self.open()
         return self
 
@@ -155,7 +155,7 @@ class Nursery:
         return life
 
 
-def _end(process: "subprocess.Popen[bytes]") -> None:
+def _end(process: subprocess.Popen[bytes]) -> None:
     try:
         process.wait(END_PATIENCE_S)
     except subprocess.TimeoutExpired:

@@ -53,7 +53,7 @@ class Observer(Process):
             finally:
                 stopping.cancel()
 
-    async def _watch(self, stub: Any, stopping: "asyncio.Task[bool]") -> None:
+    async def _watch(self, stub: Any, stopping: asyncio.Task[bool]) -> None:
         """Follow one stream until it breaks, is silent for too long, or the workload stops."""
         call = stub.WatchMetadata(pb.WatchMetadataRequest())
         try:
@@ -127,7 +127,7 @@ def content_hash(metadata: pb.ClusterMetadata) -> str:
     return hashlib.sha256(content.SerializeToString(deterministic=True)).hexdigest()
 
 
-async def _next(call: Any, stopping: "asyncio.Task[bool]") -> pb.WatchMetadataResponse | None:
+async def _next(call: Any, stopping: asyncio.Task[bool]) -> pb.WatchMetadataResponse | None:
     """Return the node's next message, or None if the stream ended or stayed silent, or the workload stops."""
     reading = asyncio.ensure_future(call.read())
     try:

@@ -115,11 +115,11 @@ def show_(
     return EXIT_UNHEALTHY if any(one.days_left < 0 for one in certificates) else EXIT_OK
 
 
-def _documents(certificates: Sequence["CertificateDescription"]) -> list[dict[str, Any]]:
+def _documents(certificates: Sequence[CertificateDescription]) -> list[dict[str, Any]]:
     return [one._asdict() | {"names": list(one.names), "expires": one.expires.isoformat()} for one in certificates]
 
 
-def _table(certificates: Sequence["CertificateDescription"]) -> OutputTable:
+def _table(certificates: Sequence[CertificateDescription]) -> OutputTable:
     rows = [
         (one.file, one.subject, ",".join(one.names) or None, one.issuer, f"{one.expires:%Y-%m-%d}", one.days_left)
         for one in certificates

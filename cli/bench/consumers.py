@@ -6,7 +6,7 @@ A record is "due" at the time at which the producer is scheduled to send it. Tha
 import asyncio
 from collections.abc import Sequence
 from types import TracebackType
-from typing import Literal, Self, TypeAlias
+from typing import Literal, Self
 
 from penstock.cli.bench.machine import now_ns
 from penstock.cli.bench.report import BenchmarkCounters
@@ -16,7 +16,7 @@ from penstock.client.consumer.options import ConsumerOptions
 from penstock.client.errors import RequestTimeoutError
 from penstock.protocol.reasons import Reason
 
-Form: TypeAlias = Literal["records", "batches"]
+type Form = Literal["records", "batches"]
 """What the application processes: single records, or whole batches, whose records are only parsed."""
 POLL_RECORDS = 5_000
 POLL_BATCHES = 100

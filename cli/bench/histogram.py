@@ -30,7 +30,7 @@ class LatencyHistogram:
         self.counts[key] = self.counts.get(key, 0) + count
         self.count += count
 
-    def merge(self, other: "LatencyHistogram") -> None:
+    def merge(self, other: LatencyHistogram) -> None:
         """Add the counts of another histogram."""
         for key, count in other.counts.items():
             self.counts[key] = self.counts.get(key, 0) + count

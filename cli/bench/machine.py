@@ -45,7 +45,7 @@ class ClientResourceUsage:
         """Return the use of this process so far."""
         return cls(time.process_time(), _system.resident_bytes())
 
-    def since(self, before: "ClientResourceUsage") -> "ClientResourceUsage":
+    def since(self, before: ClientResourceUsage) -> ClientResourceUsage:
         """Return the use since an earlier measurement."""
         return ClientResourceUsage(self.cpu_s - before.cpu_s, self.resident_bytes)
 

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from penstock.cli.bench.histogram import LatencyHistogram
 from penstock.cli.bench.machine import ClientResourceUsage, interpreter
@@ -58,7 +58,7 @@ class BenchmarkCounters:
         elif count:
             self.failures[error.reason.name] += count
 
-    def add_tally(self, other: "BenchmarkCounters") -> None:
+    def add_tally(self, other: BenchmarkCounters) -> None:
         """Add the counts of another tally."""
         self.sent += other.sent
         self.done += other.done
@@ -77,13 +77,13 @@ class BenchmarkCounters:
         return document | {"failures": dict(self.failures), "latency": self.latency.to_json()}
 
     @classmethod
-    def from_json(cls, content: dict[str, Any]) -> "BenchmarkCounters":
+    def from_json(cls, content: dict[str, Any]) -> BenchmarkCounters:
         """Create a tally from the output of `to_json`."""
         converted = {"failures": Counter(content["failures"]), "latency": LatencyHistogram(content["latency"])}
         return cls(**{**content, **converted})
 
 
-Verb: TypeAlias = Literal["produce", "consume", "e2e"]
+type Verb = Literal["produce", "consume", "e2e"]
 NOTHING_USED = ClientResourceUsage(0.0, 0)
 PERCENTILES = {"p50": 50.0, "p99": 99.0, "p99_9": 99.9}
 

@@ -71,7 +71,7 @@ class BenchmarkPlan:
         if memory is not None and memory < self.record_bytes + RECORD_MEMORY:
             raise BenchmarkPlanError(f"{memory} bytes of memory are too few for a record of {self.record_bytes} bytes")
 
-    def share(self, producer: int) -> "BenchmarkPlan":
+    def share(self, producer: int) -> BenchmarkPlan:
         """Return the part of one producer. All parts together are the whole plan."""
         share = replace(self, producer=producer, rate=None if self.rate is None else self.rate / self.producers)
         records = self.phase.records
@@ -87,7 +87,7 @@ class BenchmarkPlan:
             return phase.records
         return self.part_of(max(1, round((phase.seconds or 0) * (self.rate or 0) * self.producers)))
 
-    def schedule(self, start_ns: int) -> "SendSchedule":
+    def schedule(self, start_ns: int) -> SendSchedule:
         """Return the due times from `start_ns` on. Producers take turns. Only for a plan with a rate."""
         rate = self.rate or 1.0
         return SendSchedule(start_ns + int(self.producer * NS / (rate * self.producers)), rate)
@@ -97,7 +97,7 @@ class BenchmarkPlan:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, content: dict[str, Any]) -> "BenchmarkPlan":
+    def from_json(cls, content: dict[str, Any]) -> BenchmarkPlan:
         """Create a plan from the output of `to_json`."""
         return cls(**{**content, "phase": BenchmarkPhase(**content["phase"])})
 

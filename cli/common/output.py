@@ -5,14 +5,14 @@ import json
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 from rich.cells import cell_len
 
 from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.cli.common.acl_text import hint
 from penstock.cli.common.terminal import has_all_characters, unguarded
-from penstock.cli.settings import AnyAdmin, Format, Settings
+from penstock.cli.settings import Format, Settings
 from penstock.client import Admin, PenstockError
 from penstock.protocol.printable import printable as printable
 from penstock.protocol.printable import without_controls
@@ -26,8 +26,8 @@ EXIT_INTERRUPTED = 130
 WATCH_INTERVAL_S = 2.0
 _BOLD, _PLAIN = "\033[1m", "\033[0m"
 
-Cell: TypeAlias = str | int | None
-Document: TypeAlias = Mapping[str, Any]
+type Cell = str | int | None
+type Document = Mapping[str, Any]
 
 
 class OutputError(Exception):
@@ -134,7 +134,9 @@ def ask(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
         raise
 
 
-async def repeat(settings: Settings, admin: AnyAdmin, once: Callable[[AnyAdmin], Awaitable[int]]) -> int:
+async def repeat[AnyAdmin: Admin](
+    settings: Settings, admin: AnyAdmin, once: Callable[[AnyAdmin], Awaitable[int]]
+) -> int:
     """Repeat `once` as --watch asks, until the task is cancelled."""
     while True:
         if sys.stdout.isatty():

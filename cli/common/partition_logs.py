@@ -47,7 +47,7 @@ class PartitionLogSizes:
     logs: Mapping[tuple[bytes, int, int], LogDescription]
 
     @classmethod
-    async def of(cls, admin: Admin, topics: Sequence[TopicDescription], *, all_replicas: bool) -> "PartitionLogSizes":
+    async def of(cls, admin: Admin, topics: Sequence[TopicDescription], *, all_replicas: bool) -> PartitionLogSizes:
         """Ask the leaders of the topics' partitions, or all nodes with a replica."""
         nodes = {node for topic in topics for one in topic.partitions for node in _asked(one, all_replicas)}
         try:

@@ -26,7 +26,7 @@ class _TerminalEscapeFilter(io.BufferedIOBase):
     def __init__(self, terminal: TextIO) -> None:
         self.terminal = terminal
 
-    def write(self, data: "ReadableBuffer") -> int:
+    def write(self, data: ReadableBuffer) -> int:
         written = bytes(data)
         self.terminal.write(without_controls(written.decode(self.terminal.encoding, "backslashreplace")))
         self.terminal.flush()
@@ -86,7 +86,7 @@ def unguarded(stream: TextIO) -> TextIO:
 class _ClosableTerminal(io.FileIO):
     """A terminal that discards its output once it is closed."""
 
-    def write(self, data: "ReadableBuffer") -> int:
+    def write(self, data: ReadableBuffer) -> int:
         try:
             return super().write(data)
         except OSError as error:
@@ -137,7 +137,7 @@ def terminal() -> tuple[int, bool]:
 PROGRESS_INTERVAL_S = 0.2
 
 
-def _progress(*, shows_times: bool) -> "Progress":
+def _progress(*, shows_times: bool) -> Progress:
     # rich takes longer to import than most commands need
     from rich.console import Console  # noqa: PLC0415
     from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn  # noqa: PLC0415

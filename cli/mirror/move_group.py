@@ -76,7 +76,7 @@ class ClientAddresses:
         self.penstock = penstock
 
     @classmethod
-    async def of(cls, target: MirrorTarget) -> "ClientAddresses":
+    async def of(cls, target: MirrorTarget) -> ClientAddresses:
         """Look up the addresses in the target's list of brokers."""
         brokers = sorted(await target.list_brokers(), key=lambda one: one.fenced)
         kafka = [one.kafka_address for one in brokers if one.kafka_address]

@@ -60,7 +60,7 @@ class GroupCoordinatorLoad:
     """How many groups are rebalancing."""
 
     @classmethod
-    async def of(cls, admin: Admin, cluster: ClusterDescription) -> "GroupCoordinatorLoad":
+    async def of(cls, admin: Admin, cluster: ClusterDescription) -> GroupCoordinatorLoad:
         """Ask the cluster."""
         groups = await admin.list_groups()
         partitions_by_leader = Counter(

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeAlias, cast
+from typing import Annotated, Any, Literal, cast
 
 import typer
 
@@ -362,7 +362,7 @@ def _check_in_log(
 
 # ---- The command and its options.
 
-ConsumeJob: TypeAlias = StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob
+type ConsumeJob = StandaloneConsumeJob | GroupConsumeJob | QueueConsumeJob
 EXIT_OUTPUT_CLOSED = 141
 """What a shell reports of a program that SIGPIPE has ended."""
 _ISOLATIONS = ("read_uncommitted", "read_committed")

@@ -14,7 +14,7 @@ from dataclasses import asdict, is_dataclass
 from http.client import HTTPException
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 import typer
 import webencodings
@@ -44,7 +44,7 @@ MAX_QUEUES = 100
 """The same limit for queues, which are described with their workers and partitions."""
 PACKAGES = ("grpcio", "protobuf", "lmdb", "pysyncobj", "uvloop")
 
-Parts: TypeAlias = dict[str, str]
+type Parts = dict[str, str]
 """The text of each file in the bundle."""
 
 

@@ -65,7 +65,7 @@ class DeletionEstimate:
     """Whether records of an event store may go, at once or in time. It does not matter who has read them."""
 
     @classmethod
-    async def of(cls, admin: Admin, planned: TopicDescription) -> "DeletionEstimate":
+    async def of(cls, admin: Admin, planned: TopicDescription) -> DeletionEstimate:
         """Make the estimate. Errors of the cluster are not raised: the warning then says that the amount is unknown."""
         estimate = cls(planned)
         if _limits(replace(planned.config, mirror="", restoring="")).keeps_all:

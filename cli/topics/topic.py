@@ -435,7 +435,7 @@ async def _warn_of_deletions(
     return warning._replace(document=warning.document | affected.document), danger
 
 
-def _confirm_moved(settings: Settings, moved: "KeyRemappingWarning") -> None:
+def _confirm_moved(settings: Settings, moved: KeyRemappingWarning) -> None:
     question = "Add the partitions nevertheless?"
     if sys.stdin.isatty():
         say(textwrap.fill(moved.text, terminal()[0], break_on_hyphens=False))
@@ -553,7 +553,7 @@ def _show_changed(  # noqa: PLR0913  the parts of the output
     done: str,
     *,
     dry: str,
-    more: "KeyRemappingWarning | DeletionWarning | None" = None,
+    more: KeyRemappingWarning | DeletionWarning | None = None,
     missing: Sequence[MissingReplicas] = (),
     with_retention: bool = False,
 ) -> None:

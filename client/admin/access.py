@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.checks import invalid, one_of
@@ -11,7 +11,7 @@ from penstock.v1 import access_service_pb2 as pb
 
 # ---- Users and ACLs, as the admin client takes and returns them. Immutable.
 
-Operation: TypeAlias = Literal[
+type Operation = Literal[
     "all",
     "read",
     "write",
@@ -26,8 +26,8 @@ Operation: TypeAlias = Literal[
     "read_users",
 ]
 """An operation on a resource. docs/security.md says which call needs which."""
-ResourceType: TypeAlias = Literal["topic", "group", "transactional_id", "subject", "cluster"]
-PasswordMechanism: TypeAlias = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
+type ResourceType = Literal["topic", "group", "transactional_id", "subject", "cluster"]
+type PasswordMechanism = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
 """How a Kafka client proves that it knows a password."""
 
 CLUSTER_NAME = "kafka-cluster"
@@ -147,7 +147,7 @@ class AclFilter:
 MAX_PASSWORD = 1_000
 """The maximum length of a password in characters. Nodes refuse longer ones."""
 
-OPERATIONS: dict[Operation, "pb.Operation.ValueType"] = {
+OPERATIONS: dict[Operation, pb.Operation.ValueType] = {
     "all": pb.OPERATION_ALL,
     "read": pb.OPERATION_READ,
     "write": pb.OPERATION_WRITE,
@@ -161,14 +161,14 @@ OPERATIONS: dict[Operation, "pb.Operation.ValueType"] = {
     "idempotent_write": pb.OPERATION_IDEMPOTENT_WRITE,
     "read_users": pb.OPERATION_READ_USERS,
 }
-RESOURCE_TYPES: dict[ResourceType, "pb.ResourceType.ValueType"] = {
+RESOURCE_TYPES: dict[ResourceType, pb.ResourceType.ValueType] = {
     "topic": pb.RESOURCE_TYPE_TOPIC,
     "group": pb.RESOURCE_TYPE_GROUP,
     "transactional_id": pb.RESOURCE_TYPE_TRANSACTIONAL_ID,
     "subject": pb.RESOURCE_TYPE_SUBJECT,
     "cluster": pb.RESOURCE_TYPE_CLUSTER,
 }
-MECHANISMS: dict[PasswordMechanism, "pb.ScramMechanism.ValueType"] = {
+MECHANISMS: dict[PasswordMechanism, pb.ScramMechanism.ValueType] = {
     "SCRAM-SHA-256": pb.SCRAM_MECHANISM_SHA_256,
     "SCRAM-SHA-512": pb.SCRAM_MECHANISM_SHA_512,
 }
@@ -187,7 +187,7 @@ def passwords_of(password: str, salts: dict[PasswordMechanism, bytes]) -> list[p
     return [_credential(password, MECHANISMS[name], salt) for name, salt in salts.items()]
 
 
-def _credential(password: str, mechanism: "pb.ScramMechanism.ValueType", salt: bytes) -> pb.ScramCredential:
+def _credential(password: str, mechanism: pb.ScramMechanism.ValueType, salt: bytes) -> pb.ScramCredential:
     proof = proof_of(password, mechanism, salt, ITERATIONS)
     return pb.ScramCredential(
         mechanism=mechanism,

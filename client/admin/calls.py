@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.client.checks import not_open
 from penstock.client.errors import UnknownTopicError, access_denied
@@ -23,7 +23,6 @@ from penstock.v1 import cluster_service_pb2
 PAGE_SIZE = 1_000
 TIMEOUT_MS = 30_000
 """The timeout of a call, unless the application sets another."""
-T = TypeVar("T")
 
 
 class AdminCaller:
@@ -58,11 +57,11 @@ class AdminCaller:
         self.session.check_loop("admin client")
         return self.session
 
-    async def read(self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T]) -> T:
+    async def read[T](self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T]) -> T:
         """Make a read-only call. It never shows an older state than an earlier read, whichever node answers."""
         return await self.call_any_cluster(rpc, request, returns, CallRetryPolicy(self.timeout_ms))
 
-    async def change(
+    async def change[T](
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], *, repeatable: bool
     ) -> T:
         """Make a call that changes the cluster. It fails if the client starts afresh meanwhile.
@@ -73,7 +72,7 @@ class AdminCaller:
             rpc, request, returns, CallRetryPolicy(self.timeout_ms, write=True, repeatable=repeatable)
         )
 
-    async def call_any_cluster(
+    async def call_any_cluster[T](
         self, rpc: Callable[[BrokerConnection], Any], request: Any, returns: type[T], policy: CallRetryPolicy
     ) -> T:
         """Make a call that destroys nothing. If the client starts afresh meanwhile, send it to the new cluster."""
@@ -121,7 +120,7 @@ class AdminCaller:
             with contextlib.suppress(ClusterGoneError):  # the client has started afresh, with an empty cache
                 await self.open_session().metadata.refresh_topics(names, self.version, self.timeout_ms)
 
-    async def _call(
+    async def _call[T](
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy
     ) -> T:
         session = self.open_session()

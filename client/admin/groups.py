@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.checks import MAX_OFFSET, commit_point
@@ -22,9 +22,9 @@ from penstock.v1 import group_service_pb2 as pb
 
 # ---- What `Admin` returns about consumer groups. Immutable.
 
-GroupState: TypeAlias = Literal["empty", "rebalancing", "stable"]
+type GroupState = Literal["empty", "rebalancing", "stable"]
 """The group has no members; members still have to give up or get partitions; or the assignment is complete."""
-AssignorName: TypeAlias = Literal["sticky", "range", "roundrobin"]
+type AssignorName = Literal["sticky", "range", "roundrobin"]
 
 
 class Shift(NamedTuple):
@@ -33,7 +33,7 @@ class Shift(NamedTuple):
     offsets: int
 
 
-ResetPoint: TypeAlias = int | Literal["earliest", "latest"] | Timestamp | BeforeEnd | Shift | str
+type ResetPoint = int | Literal["earliest", "latest"] | Timestamp | BeforeEnd | Shift | str
 """A new position for a group: an offset, an end of the log, the first record at or after a time, or a Shift. Or the
 text of a position, like "latest-100", "-2h" or "2026-01-31"."""
 
@@ -572,7 +572,7 @@ def reset_point(to: ResetPoint, now_ms: int) -> Place | Shift:
     return point
 
 
-def _state(state: GroupState) -> "pb.GroupState.ValueType":
+def _state(state: GroupState) -> pb.GroupState.ValueType:
     try:
         return STATES[state]
     except KeyError:

@@ -86,7 +86,7 @@ class BrokerLoads:
         partitions: Iterable[PartitionPlacement],
         topology: ClusterTopology | None = None,
         full: Mapping[int, str] | None = None,
-    ) -> "BrokerLoads":
+    ) -> BrokerLoads:
         """Add up the load that the partitions put on each node."""
         full = full or {}
         load = cls(racks, topology=topology or ClusterTopology({**racks, **full}), full=full)
@@ -184,7 +184,7 @@ class MovePlan:
     @classmethod
     def of(
         cls, partitions: Iterable[PartitionPlacement], replicas: Mapping[TopicPartition, tuple[int, ...]]
-    ) -> "MovePlan":
+    ) -> MovePlan:
         """Compare the new replicas with the present ones."""
         changed = sorted((one for one in partitions if one.name in replicas), key=lambda one: one.name)
         return cls(tuple(_move(one, replicas[one.name]) for one in changed))
@@ -423,7 +423,7 @@ class _Balance:
         for topic in self._large_topics():
             self._even_out(self._indexes[topic], self._topics[topic], max_peak)
 
-    def swapped(self) -> "_Balance | None":
+    def swapped(self) -> _Balance | None:
         """Return a placement with clearly more even large topics and as even nodes, if one is found."""
         other = _Balance(self.placed, self._given, self._tolerance)
         other.even_out_topics(may_fill_disks=True)
@@ -446,7 +446,7 @@ class _Balance:
             if len(self._indexes[topic]) >= nodes or load.average() * nodes >= average
         ]
 
-    def is_about_as_good_as(self, other: "_Balance") -> bool:
+    def is_about_as_good_as(self, other: _Balance) -> bool:
         """Return whether this plan copies at most slightly more, fills no disk much further, and is as even."""
         margin = self._tolerance * self._load.average()
         return (

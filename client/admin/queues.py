@@ -7,7 +7,7 @@ is written to a dead-letter topic as a "dead letter". See docs/queue-concepts.md
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.checks import MAX_OFFSET, between, invalid, one_of
@@ -23,9 +23,9 @@ from penstock.v1 import queue_service_pb2 as pb
 
 # ---- What `Admin` returns about queues. Immutable.
 
-QueueStart: TypeAlias = Literal["earliest", "latest", "by_duration"]
+type QueueStart = Literal["earliest", "latest", "by_duration"]
 """Where a queue begins in a topic that it reads for the first time."""
-QueueResetPoint: TypeAlias = int | Literal["earliest", "latest", "forget"] | Timestamp | BeforeEnd | str
+type QueueResetPoint = int | Literal["earliest", "latest", "forget"] | Timestamp | BeforeEnd | str
 """Where a queue starts over: an offset, an end of the log, the first record at or after a time, or the text of a
 position, like "-100", "-2h" or "2026-01-31". "forget" drops the queue's state in the topics altogether."""
 
@@ -219,7 +219,7 @@ class JobOutcome(NamedTuple):
     `state` is its former state: as in JobLease, or "dead" (a dead letter), "finished", or "unread" by the queue.
     """
 
-    job: "QueueOffset"
+    job: QueueOffset
     state: str
     changed: bool
 

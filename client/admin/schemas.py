@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.checks import one_of
@@ -13,7 +13,7 @@ from penstock.client.schemas.schema import Schema, text_of
 from penstock.protocol.schemas.levels import DEFAULT_COMPATIBILITY
 from penstock.v1 import schema_service_pb2 as pb
 
-Compatibility: TypeAlias = Literal[
+type Compatibility = Literal[
     "none", "backward", "backward_transitive", "forward", "forward_transitive", "full", "full_transitive"
 ]
 """A compatibility level, which says what a new version of a schema may change. See docs/schemas.md."""
@@ -103,7 +103,7 @@ class SchemaCheck:
         return not self.problems
 
 
-LEVELS: dict[Compatibility, "pb.Compatibility.ValueType"] = {
+LEVELS: dict[Compatibility, pb.Compatibility.ValueType] = {
     "none": pb.COMPATIBILITY_NONE,
     "backward": pb.COMPATIBILITY_BACKWARD,
     "backward_transitive": pb.COMPATIBILITY_BACKWARD_TRANSITIVE,

@@ -5,7 +5,7 @@ The names are those of penstock.protocol.topic_settings; Kafka's dotted names wo
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeAlias
+from typing import Any
 
 from penstock.client.admin.descriptions import TopicConfig
 from penstock.client.errors import InvalidRequestError
@@ -18,7 +18,7 @@ from penstock.protocol.setting_text import SettingValueError, is_none, put_value
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.v1 import topic_service_pb2 as pb
 
-DurationField: TypeAlias = str
+type DurationField = str
 """The name of a Duration in v1.TopicConfig."""
 _Note = TopicLineage | RetentionPause | DefaultRetention
 """What restores and copies pass among the settings."""

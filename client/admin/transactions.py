@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.errors import InvalidRequestError, error_of
@@ -10,9 +10,9 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import transaction_service_pb2 as pb
 
-TransactionState: TypeAlias = Literal["empty", "open", "committing", "aborting"]
+type TransactionState = Literal["empty", "open", "committing", "aborting"]
 """No transaction is open; one is; or one has ended, but not all partitions and groups show it yet."""
-STATES: dict[TransactionState, "pb.TransactionState.ValueType"] = {
+STATES: dict[TransactionState, pb.TransactionState.ValueType] = {
     "empty": pb.TRANSACTION_STATE_EMPTY,
     "open": pb.TRANSACTION_STATE_OPEN,
     "committing": pb.TRANSACTION_STATE_COMMITTING,
@@ -120,7 +120,7 @@ async def describe_transaction(caller: AdminCaller, transactional_id: str) -> Tr
     )
 
 
-def _state(state: TransactionState) -> "pb.TransactionState.ValueType":
+def _state(state: TransactionState) -> pb.TransactionState.ValueType:
     try:
         return STATES[state]
     except KeyError:

@@ -6,7 +6,7 @@ resolved to an offset before the first request. So a retry deletes no more than 
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from penstock.client.admin.descriptions import TrimmedPartition
 from penstock.client.errors import (
@@ -31,7 +31,7 @@ ATTEMPT_TIMEOUT_MS = 10_000
 ANSWER_MS = 2_000
 """The leader waits for this much less than the call's timeout, so that its answer arrives in time."""
 
-TrimPoint: TypeAlias = int | Timestamp | Literal["everything"] | str
+type TrimPoint = int | Timestamp | Literal["everything"] | str
 """The new log start: an offset, the first record at or after a time, or the end of the committed records. Or a text
 that names a position, like "-7d" or "2026-01-31"."""
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from penstock.client import log_relay
@@ -26,8 +26,6 @@ from penstock.client.errors import ClientClosedError
 from penstock.client.network.forks import in_child, keep, made_elsewhere, notice
 from penstock.client.network.session import resolve_settings
 from penstock.protocol.errors import PenstockError
-
-T = TypeVar("T")
 
 
 class BlockingClient:
@@ -93,7 +91,7 @@ class BlockingClient:
     def _started_on(self, thread: EventLoopThread) -> None:
         """Called in the application's thread when the client has started, and again if that call is interrupted."""
 
-    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
             self._begin()
         except BaseException:
@@ -121,12 +119,12 @@ class BlockingClient:
         self._thread = None
         self._starting = SignalSafeCondition()  # a thread of the parent may have held the lock
 
-    def _share(self, other: "BlockingClient") -> None:
+    def _share(self, other: BlockingClient) -> None:
         """Run on another client's thread until `_release`, even if that client is closed meanwhile."""
         thread = EventLoopThread.acquire()
-        if thread is not other._thread:  # noqa: SLF001 - of the same class
+        if thread is not other._thread:
             thread.release()
-            raise other._not_open()  # noqa: SLF001 - of the same class
+            raise other._not_open()
         _started.add(self)
         self._thread = thread
 
@@ -181,6 +179,6 @@ def _run_at_once(due: list[Callable[[], Coroutine[Any, Any, None]]]) -> None:
             due.pop()().send(None)
 
 
-async def soon(act: Callable[[], T]) -> T:
+async def soon[T](act: Callable[[], T]) -> T:
     """Call a function on the event loop. This is for code that must not run in any other thread."""
     return act()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar, cast
+from typing import Any, ClassVar, Literal, Protocol, Self, cast
 
 from penstock.client.blocking.base import BlockingClient, soon
 from penstock.client.blocking.producer import Producer
@@ -34,10 +34,9 @@ from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
 from penstock.client.errors import UndecodableRecordError
 from penstock.client.producer.output_watcher import blocking_own_loop
-from penstock.client.records import CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
+from penstock.client.records import CommittedOffset, Isolation, Position, Record, TopicPartition
 from penstock.protocol.tuples import new
 
-T = TypeVar("T")
 LOOKAHEAD_RECORDS = 500
 """How many records iterating takes from the background thread at once."""
 ITERATION_WAIT_S = 60.0
@@ -78,7 +77,7 @@ def in_threads(listener: RebalanceListener | None) -> RebalanceListener | None:
 class CoroutineRunner(Protocol):
     """A function that runs a coroutine on the background loop and waits for it."""
 
-    def __call__(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def __call__[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine, and return its result."""
 
 
@@ -115,7 +114,7 @@ class BlockingGroupPoller:
             if not self._lookahead:
                 self._run(self._fill())
 
-    def poll(self, read: Callable[[float], Coroutine[Any, Any, list[T]]], timeout_s: float) -> list[T]:
+    def poll[T](self, read: Callable[[float], Coroutine[Any, Any, list[T]]], timeout_s: float) -> list[T]:
         """Return what `read` returns within the timeout. `read` returns early when the assignment changes."""
         self._runtime.note_poll()
         self._run(soon(self._rewind))  # it also notes that the records handed out so far are done
@@ -224,7 +223,7 @@ class BlockingGroupPoller:
         self._group.positions.send_ahead(())
 
 
-class Consumer(ConsumerBase[V, K], BlockingClient):
+class Consumer[V = bytes, K = bytes](ConsumerBase[V, K], BlockingClient):
     """The blocking client that reads records. See penstock.client.Consumer for the settings.
 
     Iterating never ends by itself.

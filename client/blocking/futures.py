@@ -10,7 +10,7 @@ import threading
 import time
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.client import contexts
 from penstock.client.tasks import is_called_by
@@ -19,8 +19,6 @@ LOCKED_S = 1.0
 """How long the background thread waits for the lock of a future."""
 RETRY_S = 0.2
 """How often the locks are tried after that."""
-
-T = TypeVar("T")
 
 
 class FutureCompleter:
@@ -32,7 +30,7 @@ class FutureCompleter:
         self._is_retrying = False
         self._starting = threading.Lock()
 
-    def complete(self, future: Future[T], result: T | None, error: BaseException | None) -> None:
+    def complete[T](self, future: Future[T], result: T | None, error: BaseException | None) -> None:
         """Give a future its result or its error, unless it was cancelled. Called on the background thread."""
         if future._condition.acquire(timeout=0 if self._locked else LOCKED_S):
             if _set_and_unlock(future, result, error) and future._done_callbacks:  # type: ignore[attr-defined]  # as below

@@ -42,7 +42,7 @@ from penstock.client.blocking.base import BlockingClient
 from penstock.client.keyed import topic as _topic
 
 
-class KeyedTopic(BlockingClient, Generic[V, K]):
+class KeyedTopic[V = bytes, K = bytes](BlockingClient):
     """The blocking client that reads and writes by key. Use it in `with`. Threads may share it.
 
     See penstock.client.KeyedTopic.

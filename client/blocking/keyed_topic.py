@@ -1,17 +1,17 @@
 """The blocking client for keys, generated from the asyncio one by `make blocking`: do not edit."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Generic, Self
+from typing import Self
 
 import grpc
 
 from penstock.client.blocking.base import BlockingClient
 from penstock.client.keyed import topic as _topic
-from penstock.client.records import Delivery, K, NewRecord, Record, V
+from penstock.client.records import Delivery, NewRecord, Record
 from penstock.client.schemas.schema import SchemaArgument
 
 
-class KeyedTopic(BlockingClient, Generic[V, K]):
+class KeyedTopic[V = bytes, K = bytes](BlockingClient):
     """The blocking client that reads and writes by key. Use it in `with`. Threads may share it.
 
     See penstock.client.KeyedTopic.

@@ -8,7 +8,6 @@ the last client meanwhile. Under gevent and eventlet the thread is a greenlet (s
 import _thread
 import asyncio
 import logging
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -17,7 +16,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from contextvars import Context
 from functools import partial
 from operator import attrgetter, call
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from penstock.client import clock, green, log_relay, tasks
 from penstock.client.errors import ClientClosedError, OutcomeUnknownError
@@ -33,7 +32,6 @@ LAST_CALLS_S = 2.0
 they wait for, so they need only a few turns."""
 SIGNALS_S = 0.25
 """How often a waiting thread wakes up, so that Python can run signal handlers."""
-T = TypeVar("T")
 
 # ---- Locks and waits that are safe against signal handlers.
 #
@@ -44,25 +42,12 @@ T = TypeVar("T")
 class SignalSafeCondition(threading.Condition):
     """A condition, or just a lock, that its `with` always releases.
 
-    A signal handler that raises in the `with` of threading.Condition leaves the lock held for ever. On Python 3.14 that
-    holds for any lock: handlers run after an `__enter__` in C, before the block is protected.
+    A signal handler that raises in the `with` of threading.Condition leaves the lock held for ever.
     """
 
     if not TYPE_CHECKING:
         __enter__ = property(attrgetter("_lock.__enter__"))
         __exit__ = property(attrgetter("_lock.__exit__"))
-
-        if sys.version_info < (3, 15):
-            _take = __enter__
-
-            def __enter__(self) -> None:
-                taken = []
-                try:
-                    taken.extend(map(call, (self._take,)))  # no handler runs between taking it and noting that
-                except BaseException:
-                    if taken:
-                        self.__exit__(None, None, None)
-                    raise
 
 
 class _SharedCondition(SignalSafeCondition):
@@ -169,7 +154,7 @@ class EventLoopThread:
     """The background thread that all blocking clients share. Get it with `acquire`, and give it back with `release`."""
 
     _lock: ClassVar = SignalSafeCondition()
-    _shared: ClassVar["EventLoopThread | None"] = None
+    _shared: ClassVar[EventLoopThread | None] = None
 
     def __init__(self) -> None:
         self.users = 0
@@ -197,7 +182,7 @@ class EventLoopThread:
             _thread.start_new_thread(self._run, ())
 
     @classmethod
-    def acquire(cls) -> "EventLoopThread":
+    def acquire(cls) -> EventLoopThread:
         """Return the process's loop thread. Start it if there is none."""
         refuse_reentry(cls._lock)
         guard_before_locks()
@@ -229,7 +214,7 @@ class EventLoopThread:
             if self._thread is not None:
                 self._thread.join()
 
-    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start a coroutine on the loop. Raises ClientClosedError. The end of the loop cancels the future."""
         if self.users:
             try:
@@ -250,7 +235,7 @@ class EventLoopThread:
         coroutine.close()
         raise ClientClosedError(Reason.NOT_SERVING, "the client is closed")
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Raises RuntimeError on the loop's own thread."""
         if self.is_current():
             coroutine.close()

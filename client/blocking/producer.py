@@ -35,7 +35,7 @@ from penstock.client.producer.options import Acks, CompressionName, OnBatch
 from penstock.client.producer.output_watcher import blocking_own_loop
 from penstock.client.producer.senders import outputs_here
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer
-from penstock.client.records import Delivery, K, NewRecord, V
+from penstock.client.records import Delivery, NewRecord
 from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import serializer_of
 from penstock.client.tracing import RecordTracer
@@ -44,7 +44,7 @@ from penstock.protocol.limits import DEFAULT_TRANSACTION_TIMEOUT_MS
 from penstock.protocol.wording import counted
 
 
-class Transaction(BlockingRecordSender[V, K]):
+class Transaction[V = bytes, K = bytes](BlockingRecordSender[V, K]):
     """One transaction of a blocking producer. See penstock.client.Transaction.
 
     Made by `Producer.transaction`, and used in `with`. Threads may share it.
@@ -137,7 +137,7 @@ class Transaction(BlockingRecordSender[V, K]):
         await self._drained()
 
 
-class Producer(BlockingRecordSender[V, K]):
+class Producer[V = bytes, K = bytes](BlockingRecordSender[V, K]):
     """The blocking client that appends records. Threads may share it. See penstock.client.Producer for the settings."""
 
     def __init__(  # noqa: PLR0913 - the settings, by keyword

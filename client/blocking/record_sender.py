@@ -18,7 +18,7 @@ from functools import partial
 from itertools import repeat, starmap
 from operator import itemgetter
 from types import CodeType
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from penstock.client import green, log_relay, uwsgi
 from penstock.client.blocking.base import BlockingClient
@@ -39,7 +39,7 @@ from penstock.client.producer.record_types import (
     refusal_of,
 )
 from penstock.client.producer.senders import flusher_here, outputs_here
-from penstock.client.records import NO_OFFSET, Delivery, Headers, K, V
+from penstock.client.records import NO_OFFSET, Delivery, Headers
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tasks import let_loop_run, spawn_now
 from penstock.client.tracing import RecordTracer
@@ -55,19 +55,17 @@ RECORDS_A_TURN = 500
 """How many records the background thread takes from the queue before it lets its event loop run."""
 _NO_HEADERS: Headers = ()
 
-CheckedRecord: TypeAlias = tuple[
-    str, bytes | None, bytes | None, Headers, int, int | None, str | None, OnDelivery | None
-]
+type CheckedRecord = tuple[str, bytes | None, bytes | None, Headers, int, int | None, str | None, OnDelivery | None]
 """A record: topic, value, key, headers, timestamp, partition, request id and callback."""
 
-QueuedRecord: TypeAlias = tuple[CheckedRecord, Outputs]
+type QueuedRecord = tuple[CheckedRecord, Outputs]
 """A record in the queue, and the outputs in which it is pending."""
 
-UncheckedRecord: TypeAlias = tuple[str, Any, Any, Headers, int, int | None, str | None, OnDelivery | None]
+type UncheckedRecord = tuple[str, Any, Any, Headers, int, int | None, str | None, OnDelivery | None]
 """A CheckedRecord as the application passes it. Key and value may be bytes, objects with a schema, or invalid."""
 
 
-class BlockingRecordSender(BlockingClient, Generic[V, K]):
+class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
     """The base of the blocking Producer and Transaction: their methods that take records. Threads may share it."""
 
     _inner: record_sender.RecordSender
@@ -128,7 +126,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
         request_id: str | None = None,
-    ) -> "Future[Delivery]":
+    ) -> Future[Delivery]:
         """Send a record. `result()` of the future returns the delivery, or raises its error.
 
         If you drop the future, your next `flush` or commit raises the record's failure, or else `close`.
@@ -187,7 +185,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         record = topic, value, key, *fixed_fields(headers, stamp, partition), request_id, waiter
         return EventLoopThread.defers(send, record, *arguments)
 
-    def _deliver(self, record: UncheckedRecord, awaited: "_AwaitedDelivery") -> Delivery:
+    def _deliver(self, record: UncheckedRecord, awaited: _AwaitedDelivery) -> Delivery:
         self._hand_over(record, wait=True)
         return awaited.result()
 

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Literal, NamedTuple, TypeAlias, cast
+from typing import Literal, NamedTuple, cast
 
 from penstock.client import (
     ClientClosedError,
@@ -39,7 +39,7 @@ WATCH_S = 10.0
 """How soon a new worker looks again whether its queue stands still. The time doubles, up to REPEAT_S."""
 REPEAT_S = 60.0
 """How often it says so."""
-Outcome: TypeAlias = Literal["done", "requeued", "rejected", "untouched"]
+type Outcome = Literal["done", "requeued", "rejected", "untouched"]
 _SETTLEMENTS = {
     "done": (DONE, ""),
     "requeued": (AGAIN, "its worker has requeued it, or has lost the child that ran it"),

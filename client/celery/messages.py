@@ -2,13 +2,13 @@
 
 import uuid
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from kombu.utils import json
 
 from penstock.client import not_before
 
-Payload: TypeAlias = dict[str, Any]
+type Payload = dict[str, Any]
 """A message as kombu's virtual transports pass it on: `body`, `headers`, `properties` and the content's type."""
 TRANSIENT = 1
 """AMQP's delivery mode for messages that may be lost, such as Celery's events."""

@@ -11,12 +11,10 @@ the best of Redis's steps. So:
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TypeAlias, TypeVar
 
 from penstock.client.celery.prefetch import MAX_READY, SURPLUS_S, Held, Prefetch
 
-T = TypeVar("T")
-Rank: TypeAlias = tuple[int, int]
+type Rank = tuple[int, int]
 SILENT_S = 5.0
 """A queue that has not answered for this long counts as empty."""
 PROBE_S = 0.01
@@ -39,7 +37,7 @@ class _Queue:
     probe_s: float = FIRST_PROBE_S
 
 
-class OrderedPrefetch(Prefetch[T]):
+class OrderedPrefetch[T](Prefetch[T]):
     """A `Prefetch` for Redis's `queue_order_strategy`: "priority", "sorted", or else turns."""
 
     def __init__(self, strategy: str) -> None:

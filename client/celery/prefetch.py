@@ -9,9 +9,7 @@ once, so more may come. Those go back if no room appears soon, since another wor
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
 MAX_READY = 100
 """The most jobs that are asked for beyond those that were handed out, whatever the prefetch limit allows."""
 SURPLUS_S = 1.0
@@ -19,7 +17,7 @@ SURPLUS_S = 1.0
 
 
 @dataclass(eq=False, slots=True)
-class Held(Generic[T]):
+class Held[T]:
     """A job that the channel holds."""
 
     tag: str
@@ -32,7 +30,7 @@ class Held(Generic[T]):
     """The channel had no room when it asked for the job. Such a job does not wait for room."""
 
 
-class Prefetch(Generic[T]):
+class Prefetch[T]:
     """The held jobs of a channel. Times are monotonic."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ step 3 is level -3, and RabbitMQ's priority 5 is level 5. No function here raise
 from bisect import bisect
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 DEFAULT_STEPS = (0, 3, 6, 9)
 LAST_OF_REDIS = 9
@@ -50,7 +50,7 @@ class MaxPriority:
         return (self.highest,) if self.highest else ()
 
 
-Scale: TypeAlias = Steps | MaxPriority
+type Scale = Steps | MaxPriority
 
 
 def is_given(priority: object) -> bool:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Coroutine, Sized
 from contextlib import suppress
 from operator import attrgetter
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from penstock.client import ClientClosedError, PenstockError, blocking
 from penstock.client.blocking.base import soon
@@ -24,7 +24,6 @@ from penstock.client.tasks import call_on, end_tasks, spawn
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2 as pb
 
-T = TypeVar("T")
 REFRESH_MS = 5_000
 """How often the client asks which nodes are fenced, in case it is watching one that is frozen."""
 ATTENDING = "kombu@"
@@ -68,11 +67,11 @@ class Readers:
         self._has_stopped = False
         self.run(soon(self._prepare))
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the readers' event loop, and return its result."""
         return self._consumer._run(work)  # noqa: SLF001 - as above
 
-    def run_asleep(self, work: Coroutine[Any, Any, T]) -> T:
+    def run_asleep[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, but the caller does not wake up meanwhile for signal handlers. So it is not the main thread."""
         if (thread := self._consumer._thread) is None:  # noqa: SLF001 - as above
             return self.run(work)

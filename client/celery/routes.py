@@ -19,7 +19,7 @@ class Binding(NamedTuple):
     queue: str
 
     @classmethod
-    def by_name(cls, queue: str) -> "Binding":
+    def by_name(cls, queue: str) -> Binding:
         """Return the binding that every queue has: to the nameless exchange, with its name as the key."""
         return cls("", "direct", queue, queue)
 

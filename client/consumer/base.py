@@ -5,7 +5,7 @@ implements `Consumer.process`, which polls and calls the application's handler f
 """
 
 from collections.abc import Mapping, Sequence
-from typing import ClassVar, Generic, Literal
+from typing import ClassVar, Literal
 
 import grpc
 
@@ -23,13 +23,13 @@ from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSet
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.transaction_offsets import TransactionOffsets
-from penstock.client.records import CommitPoint, Isolation, K, Record, TopicPartition, V
+from penstock.client.records import CommitPoint, Isolation, Record, TopicPartition
 from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import DeserializerSettings, OnUndecodable
 from penstock.client.tasks import cancelled_afterwards
 
 
-class ConsumerBase(Generic[V, K]):
+class ConsumerBase[V = bytes, K = bytes]:
     """The base of the asyncio and the blocking Consumer. `penstock.client.Consumer` explains the settings."""
 
     _IS_ASYNC: ClassVar[bool]

@@ -17,6 +17,6 @@ class CompactionProgress(NamedTuple):
         """Return whether a key may have lost its records below `end` to a later one. The reader must then read on."""
         return self.compacted_below > end
 
-    def may_hide_tombstones(self, before: "CompactionProgress") -> bool:
+    def may_hide_tombstones(self, before: CompactionProgress) -> bool:
         """Return whether a reader that began at `before` may have a deleted key's value. It must then read again."""
         return (self.leader_epoch, self.tombstones_below) != (before.leader_epoch, before.tombstones_below)

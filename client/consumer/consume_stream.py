@@ -16,7 +16,7 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import grpc
 from google.protobuf.message import DecodeError, Message
@@ -59,11 +59,7 @@ class ConsumeCursor(Protocol):
     """The current leader's epoch, as far as the client knows."""
 
 
-C = TypeVar("C", bound=ConsumeCursor)
-C_contra = TypeVar("C_contra", contravariant=True)
-
-
-class ConsumeStreamListener(Protocol[C_contra]):
+class ConsumeStreamListener[C_contra](Protocol):
     """The receiver of a Consume stream's batches and errors. `consumed` is a ConsumedPartition of the response."""
 
     def received(self, cursor: C_contra, consumed: Any, source: object, /) -> None:
@@ -95,7 +91,7 @@ class _ConsumeCall:
         self.fault: PenstockError | None = None
 
 
-class LeaderConsumeStream(Generic[C]):
+class LeaderConsumeStream[C: ConsumeCursor]:
     """The Consume stream to one broker, opened again after each break. Used from one event loop."""
 
     def __init__(

@@ -6,7 +6,7 @@ record. This module has only the methods; `runtime` does the work and owns the t
 
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar, Literal, Self, TypeAlias, cast
+from typing import Any, ClassVar, Literal, Self, cast
 
 from penstock.client.consumer.base import ConsumerBase
 from penstock.client.consumer.fetched import FetchedBatch
@@ -21,18 +21,18 @@ from penstock.client.consumer.queue.core import AGAIN, DONE, GIVE_UP, UNTOUCHED
 from penstock.client.consumer.queue.jobs import Job
 from penstock.client.consumer.queue.reader import JobOrMany
 from penstock.client.consumer.runtime import ConsumerRuntime
-from penstock.client.records import CommitPoint, CommittedOffset, Isolation, K, Position, Record, TopicPartition, V
+from penstock.client.records import CommitPoint, CommittedOffset, Isolation, Position, Record, TopicPartition
 from penstock.protocol.errors import PenstockError
 
 __all__ = ["Consumer", "FetchedBatch"]
 
-Offsets: TypeAlias = Mapping[TopicPartition, int | CommitPoint]
+type Offsets = Mapping[TopicPartition, int | CommitPoint]
 """The offset of the next record to read, for each partition."""
-OnCommit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint], PenstockError | None], None]
+type OnCommit = Callable[[Mapping[TopicPartition, CommitPoint], PenstockError | None], None]
 """A callback that is called on the event loop with the offsets to commit, and the first error or None."""
 
 
-class Consumer(ConsumerBase[V, K]):
+class Consumer[V = bytes, K = bytes](ConsumerBase[V, K]):
     """The client that reads records. Use it as an async context manager, from one event loop.
 
     With `group`, the members of the group share the partitions of the `topics`, and what was read is committed. Without

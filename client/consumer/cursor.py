@@ -90,7 +90,7 @@ class PartitionCursor:
         """Note the leader epoch of the record before the position. Call this only before anything was read."""
         self.last_epoch = self._given_epoch = epoch
 
-    def again(self, position: int) -> "PartitionCursor":
+    def again(self, position: int) -> PartitionCursor:
         """Return a new cursor at `position` that replaces this one. It is paused or stopped if this one is."""
         cursor = self._new(position)
         if position == self.position and self.given_epoch is not None:
@@ -99,7 +99,7 @@ class PartitionCursor:
         cursor.finished, cursor.note, cursor.reading_start = self.finished, self.note, self.reading_start
         return cursor
 
-    def _new(self, position: int) -> "PartitionCursor":
+    def _new(self, position: int) -> PartitionCursor:
         return PartitionCursor(self.topic_id, self.partition, position)
 
     @property

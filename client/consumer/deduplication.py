@@ -25,7 +25,7 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import copy_context
 from pathlib import Path
 from sqlite3 import Connection
-from typing import Self, TypeAlias, TypeVar, cast
+from typing import Self, cast
 
 from penstock.client.checks import between, invalid
 from penstock.client.clock import Clock, SystemClock
@@ -49,9 +49,9 @@ from penstock.protocol.lineage import ContinuedTopicId
 
 __all__ = ["DeduplicationError", "Deduplicator", "by_header"]
 
-MessageId: TypeAlias = Callable[[Record], str | bytes]
+type MessageId = Callable[[Record], str | bytes]
 """A function that returns the id of a message, which is the same wherever the message is stored."""
-_Claim: TypeAlias = tuple[str | None, bytes]
+type _Claim = tuple[str | None, bytes]
 """The owner of a mark, and one of its ids."""
 MAX_ID_BYTES = 1024
 MAX_LOOKED_UP = 100_000
@@ -64,7 +64,6 @@ _INHERITED = (
     "further records of this topic. If the handler's effects were lost with the cluster, give the "
     "Deduplicator a new `scope`, and set the group back to where the restore or the promotion had put it"
 )
-H = TypeVar("H", bound=Callable[[Record], object])
 
 
 def by_header(name: str) -> MessageId:
@@ -197,7 +196,7 @@ class Deduplicator:
         finally:
             self._marking.pop((mark.owner, mark.ids[0]), None)
 
-    def wrap(self, handler: H) -> H:
+    def wrap[H: Callable[[Record], object]](self, handler: H) -> H:
         """Return a handler that skips marked records, calls this one for the others, and marks them when it returns.
 
         The wrapper of a coroutine function is a coroutine function. It waits for the records that the handler has
@@ -275,7 +274,7 @@ class Deduplicator:
         finally:
             self._release(mark)
 
-    def _look_up(self, record: Record, mark: Mark) -> "asyncio.Future[bool]":
+    def _look_up(self, record: Record, mark: Mark) -> asyncio.Future[bool]:
         """Have a thread find out whether the record is a duplicate. If none starts, the record has not failed."""
         look = functools.partial(copy_context().run, self._is_duplicate, record, mark)
         try:
@@ -283,7 +282,7 @@ class Deduplicator:
         except RuntimeError as error:
             raise no_thread(error) from error
 
-    def _claim(self, mark: Mark) -> "Future[None] | None":
+    def _claim(self, mark: Mark) -> Future[None] | None:
         """Claim the ids. If another handler has one, return a future that is done when that one has ended."""
         claims = [(mark.owner, one) for one in mark.ids]
         with self._lock:
@@ -375,7 +374,7 @@ def _lease_of(record: Record) -> Lease | None:
     return getattr(record, "lease", None) if isinstance(record, Job) else None
 
 
-async def _to_the_end(marking: "asyncio.Task[None]") -> None:
+async def _to_the_end(marking: asyncio.Task[None]) -> None:
     """Wait until the mark is written, even if this wait is cancelled: the record was handled."""
     try:
         await asyncio.shield(marking)

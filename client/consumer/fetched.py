@@ -143,7 +143,7 @@ class FetchedBatch:
         """Whether all records of the batch are at or after the position."""
         return self._start <= self.base_offset
 
-    def from_offset(self, offset: int) -> "FetchedBatch":
+    def from_offset(self, offset: int) -> FetchedBatch:
         """Return the same batch without the records before `offset`."""
         rest = type(self)(TopicPartition(self.topic, self.partition), self._stored(), offset, None)
         rest.record_class = self.record_class

@@ -19,7 +19,7 @@ import zlib
 from bisect import bisect_right
 from collections.abc import Iterable
 from operator import attrgetter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.client.records import CommitPoint, Record
 from penstock.protocol.limits import MAX_OFFSET_METADATA
@@ -39,7 +39,7 @@ class FinishedRange(NamedTuple):
     leader_epoch: int
 
 
-Finished: TypeAlias = tuple[FinishedRange, ...]
+type Finished = tuple[FinishedRange, ...]
 """Ascending ranges that do not overlap."""
 
 

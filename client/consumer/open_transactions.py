@@ -39,7 +39,7 @@ class OpenTransactionError(RequestTimeoutError):
     """A range cannot be read whole until a transaction has ended."""
 
     @classmethod
-    def of(cls, blocked: Collection[TopicPartition]) -> "OpenTransactionError":
+    def of(cls, blocked: Collection[TopicPartition]) -> OpenTransactionError:
         """Return the error for these partitions."""
         text = f"an open transaction holds back records of the range in {partition_names(blocked)}"
         advice = "Read again when it has ended, or with a longer timeout; `penstock transaction list` shows it"
@@ -173,7 +173,7 @@ class _TailReader:
         self._runtime = ConsumerRuntime(settings, dependencies, lambda: None)
         self.clock = self._runtime.session.clock
 
-    async def __aenter__(self) -> "_TailReader":
+    async def __aenter__(self) -> _TailReader:
         await self._runtime.start()
         return self
 

@@ -5,7 +5,7 @@ The name of a setting ends in its unit.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, SupportsIndex, TypeAlias, TypedDict, cast
+from typing import Any, Literal, SupportsIndex, TypedDict, cast
 
 import grpc
 
@@ -17,7 +17,7 @@ from penstock.client.places import MOMENTS, AmbiguousTimeError, Place, PositionS
 from penstock.client.records import BeforeEnd, Isolation, Position, Timestamp, TopicPartition
 from penstock.protocol.reasons import Reason
 
-Start: TypeAlias = Literal["earliest", "latest", "error"] | Timestamp
+type Start = Literal["earliest", "latest", "error"] | Timestamp
 """Where reading begins in a partition without a position; see `Consumer`."""
 REQUEST_TIMEOUT_MS = 30_000
 POLL_RECORDS = 500
@@ -108,7 +108,7 @@ class ConsumerConfig:
 
 # ---- Reads the partitions that an application passes: one, several, or a collection.
 
-PartitionOrMany: TypeAlias = TopicPartition | Iterable[TopicPartition]
+type PartitionOrMany = TopicPartition | Iterable[TopicPartition]
 
 
 def partitions_of(*given: PartitionOrMany) -> list[TopicPartition]:

@@ -66,7 +66,7 @@ class StoredBatchStream:
         *,
         strip: bool = False,
         takes_undecided: bool = False,
-        isolation: "Isolation.ValueType" = ISOLATION_READ_COMMITTED,
+        isolation: Isolation.ValueType = ISOLATION_READ_COMMITTED,
     ) -> None:
         """With `response_bytes` 0, the node chooses the size of responses. `strip` removes producer fields."""
         self.address = address
@@ -160,7 +160,7 @@ class StoredBatchStream:
                 cursor.error = fault or UnavailableError(Reason.NOT_SERVING, text)
                 self._mark_ready(cursor)
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         self._stream.last_break = "it was cancelled" if task.cancelled() else repr(task.exception())
         self.broken(self.address, (), None)
 

@@ -5,7 +5,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
-from typing import Any, Generic, Self
+from typing import Any, Self
 
 import grpc
 
@@ -17,7 +17,7 @@ from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
 from penstock.client.producer.record_types import check_record, check_request_id
-from penstock.client.records import Delivery, K, NewRecord, Record, V
+from penstock.client.records import Delivery, NewRecord, Record
 from penstock.client.schemas.codec import head_of
 from penstock.client.schemas.schema import SchemaArgument, TopicSchemas
 from penstock.client.schemas.serdes import DeserializerSettings, RecordDeserializer, RecordSerializer, encoded
@@ -28,7 +28,7 @@ TIMEOUT_MS = 30_000
 MAX_TIMEOUT_MS = 1 << 31
 
 
-class KeyedTopic(Generic[V, K]):
+class KeyedTopic[V = bytes, K = bytes]:
     """The client that reads and writes one topic by key. The topic needs the setting `key_index`. See docs/by-key.md.
 
     Use it as an async context manager, from one event loop. Any number of tasks may call it at once.
@@ -203,7 +203,7 @@ class KeyedTopic(Generic[V, K]):
             page.records[:] = [await opened.decoded(record, key, deadline_ms) for record in page.records]
         return page
 
-    def _begin(self, partition: int | None, timeout: float | None) -> tuple["_OpenTopic", int]:
+    def _begin(self, partition: int | None, timeout: float | None) -> tuple[_OpenTopic, int]:
         """Check what all calls have. Return the open client, and the call's deadline in ms."""
         if self._open is None:
             raise not_open("KeyedTopic", is_async=True)

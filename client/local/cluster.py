@@ -33,7 +33,7 @@ from penstock.protocol.health import serves
 # Each process is identified by pid and start time, because the system reuses pids. Never signals a process whose start
 # time differs from the recorded one.
 
-_children: dict[int, "subprocess.Popen[bytes]"] = {}
+_children: dict[int, subprocess.Popen[bytes]] = {}
 """Children of this process. They must be reaped before they count as ended."""
 
 

@@ -3,11 +3,10 @@
 import os
 import secrets
 from collections.abc import Collection
-from typing import TypeAlias
 
 from penstock import _system
 
-Port: TypeAlias = int
+type Port = int
 
 _FIRST, _LAST = 20_000, 32_000
 """This range is below Linux's ports for outgoing connections, so none of those can take a port that was found free."""

@@ -130,7 +130,7 @@ class ClusterIdentityGuard:
         self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, cluster_uuid or ASKING))
         return True
 
-    def may_be(self, other: "ClusterIdentityGuard") -> bool:
+    def may_be(self, other: ClusterIdentityGuard) -> bool:
         """Return False if the two clients are known to have different clusters."""
         is_same = (self.cluster_id, self.cluster_uuid) == (other.cluster_id, other.cluster_uuid)
         return is_same or not (self.cluster_uuid and other.cluster_uuid)

@@ -6,7 +6,7 @@ node is up.
 """
 
 from collections.abc import Callable
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.client.errors import InvalidRequestError, UnavailableError
 from penstock.protocol.address import address_text
@@ -22,7 +22,7 @@ SHARED_ADDRESS = (
     "several nodes advertise %s, but this client must reach each node by itself: "
     "`penstock broker list` shows which nodes need an advertise.client of their own"
 )
-NodeAddressOf: TypeAlias = Callable[[int, str, int | str], str]
+type NodeAddressOf = Callable[[int, str, int | str], str]
 """Returns where a client calls a node, from the node's id and the host and port that it advertises."""
 
 

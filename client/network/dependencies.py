@@ -9,7 +9,6 @@ import random
 import uuid
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import grpc
 
@@ -19,9 +18,9 @@ from penstock.client.network.channels import ChannelOptions, dial
 from penstock.client.network.heartbeat_thread import HeartbeatChannel, HeartbeatThread
 from penstock.client.security.probe import uses_tls
 
-Dial: TypeAlias = Callable[[str, grpc.ChannelCredentials | None, ChannelOptions], grpc.aio.Channel]
+type Dial = Callable[[str, grpc.ChannelCredentials | None, ChannelOptions], grpc.aio.Channel]
 """Makes a channel to an address. It does not connect yet."""
-StartWatchdog: TypeAlias = Callable[[Clock, Callable[[str], HeartbeatChannel]], HeartbeatThread]
+type StartWatchdog = Callable[[Clock, Callable[[str], HeartbeatChannel]], HeartbeatThread]
 """Starts the thread that sends a group member's heartbeats while the event loop is blocked. The second argument makes
 its channels."""
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from penstock.client.errors import (
     RequestTimeoutError,
@@ -26,9 +26,9 @@ ISOLATIONS = {
     "read_committed": common_pb2.ISOLATION_READ_COMMITTED,
 }
 ATTEMPT_TIMEOUT_MS = 5_000
-Lookup: TypeAlias = Literal["earliest", "latest"] | Timestamp | pb.LatestOffset
+type Lookup = Literal["earliest", "latest"] | Timestamp | pb.LatestOffset
 """A position that a leader looks up. The message is "latest" with further questions."""
-OnFound: TypeAlias = Callable[[TopicPartition, pb.FoundOffset], None]
+type OnFound = Callable[[TopicPartition, pb.FoundOffset], None]
 """A callback that gets the whole answer of a leader for each offset that is found."""
 
 

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -35,8 +35,6 @@ from penstock.protocol.addressee import OTHER_NODE, WENT_BACK, WRONG_ADDRESSEE
 from penstock.protocol.backoff import Backoff
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-
-T = TypeVar("T")
 
 MAX_ERRORS_SHOWN = 5
 """An error names the problems of at most this many brokers."""
@@ -92,7 +90,7 @@ class RetryingCaller:
         self._clock = clock
         self._rng = rng
 
-    async def call(
+    async def call[T](
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy
     ) -> T:
         """Make the call and return its answer, which has the type `returns`. Raises PenstockError."""
@@ -135,7 +133,7 @@ class RetryingCaller:
                 raise _given_up(last_error, policy, errors, unknown=may_have_effect and policy.write)
             await self._clock.sleep_ms(wait_ms)
 
-    async def once(
+    async def once[T](
         self,
         rpc: Callable[[BrokerConnection], Any],
         request: object,
@@ -161,7 +159,7 @@ class RetryingCaller:
                 break
         raise error
 
-    async def at_node(  # noqa: PLR0913 - those of `once`, and one more
+    async def at_node[T](  # noqa: PLR0913 - those of `once`, and one more
         self,
         rpc: Callable[[BrokerConnection], Any],
         request: object,
@@ -197,7 +195,7 @@ class RetryingCaller:
             except UnavailableError:
                 raise error from None
 
-    async def _attempt(
+    async def _attempt[T](
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], address: str, timeout_ms: int
     ) -> T:
         try:

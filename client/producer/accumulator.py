@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from operator import is_not_none, itemgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from penstock.client.errors import BufferFullError, InvalidRequestError, RecordTooLargeError, WrongTypeError
 from penstock.client.records import Headers
@@ -38,7 +38,7 @@ BATCH_OVERHEAD = 128
 MOST_REQUEST_IDS = 250
 """The most records with request ids in a batch. With the records between them, that is within MAX_REQUEST_IDS."""
 
-Waiter: TypeAlias = Any
+type Waiter = Any
 """The receiver of a delivery: a future, a callback, or None. The accumulator only stores it."""
 
 
@@ -50,7 +50,7 @@ class AccumulatorLimits:
     buffer_bytes: int
     linger_ms: float
     delivery_timeout_ms: int
-    compression: "pb.Compression.ValueType"
+    compression: pb.Compression.ValueType
     transactional: bool = False
     """The batches belong to transactions."""
 

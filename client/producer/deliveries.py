@@ -39,7 +39,7 @@ _RAISED = BaseException
 """The exceptions that are caught from callbacks, so that the other records still get their results."""
 _NOT_RUN = (CoroutineType, GeneratorType, AsyncGeneratorType)
 _NOT_ANSWERED = pb.BatchAppended(base_offset=NO_OFFSET, leader_epoch=NO_LEADER_EPOCH)
-_UNHEARD = object()
+_UNHEARD = sentinel("_UNHEARD")
 """Stands for the result of a callback that has not run."""
 
 

@@ -14,7 +14,6 @@ import math
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeAlias
 
 from penstock.client.errors import (
     AccessDeniedError,
@@ -120,7 +119,7 @@ EXPIRY_INTERVAL_MS = 100
 PRODUCER_ID_TIMEOUT_MS = 30_000
 STUCK_MS = 1_000
 """When a batch has no answer for this long, the metadata is refreshed from another broker."""
-Done: TypeAlias = BatchSendResult[PendingBatch, pb.BatchAppended | pb.RequestResults | None]
+type Done = BatchSendResult[PendingBatch, pb.BatchAppended | pb.RequestResults | None]
 _MOVED = frozenset({Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH})
 _GONE = frozenset({Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION})
 
@@ -289,7 +288,7 @@ class BatchDispatcher:
         """Whether more is buffered than can be sent soon: to a throttling broker, or at the start. Thread-safe."""
         return self._accumulator.used_bytes > self._full_at_bytes or self.held.bytes_held > self.held.full_at_bytes
 
-    def wait_for_window(self, take: Callable[[], None]) -> "asyncio.Future[None]":
+    def wait_for_window(self, take: Callable[[], None]) -> asyncio.Future[None]:
         """See WaitingSends.add_send. The timer reviews the window meanwhile, however long batches may linger."""
         self.check_loop()
         self._arm(self._next_expiry_ms)

@@ -7,7 +7,7 @@ refers to it. So whatever else in the producer has a failed future must let go o
 import asyncio
 import sys
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 from penstock.protocol.errors import PenstockError
 
@@ -19,7 +19,7 @@ class ObservableDeliveryFuture(Protocol):
     """The application has checked its result."""
 
 
-AnyFuture: TypeAlias = "asyncio.Future[Any] | ObservableDeliveryFuture"
+type AnyFuture = asyncio.Future[Any] | ObservableDeliveryFuture
 
 
 class FailedFuture(NamedTuple):
@@ -47,7 +47,7 @@ class _CallbackProbe:
         return False
 
 
-def has_callback(future: "asyncio.Future[Any]") -> bool:
+def has_callback(future: asyncio.Future[Any]) -> bool:
     """Return whether a future that is not done has a callback of the application, or a task that awaits it."""
     probe: Any = _CallbackProbe()
     future.remove_done_callback(probe)

@@ -8,7 +8,7 @@ import asyncio
 import sys
 from collections import deque
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from penstock.client.errors import BufferFullError, RecordTooLargeError, RequestTimeoutError, is_retriable
 from penstock.client.network.catalog import CachedTopicMetadata
@@ -39,7 +39,7 @@ event loop from the lookup, and so delay it until their buffers are full. The st
 busy loop the lookup takes longer too.
 """
 
-Held: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None, str | None, Waiter]
+type Held = tuple[bytes | None, bytes | None, Headers, int, int | None, str | None, Waiter]
 """The fields of a record: value, key, headers, timestamp, partition, request id and waiter."""
 
 
@@ -185,7 +185,7 @@ class MetadataWaitQueue:
             self._tasks[topic].cancel()
         self._dependencies.memory_freed()
 
-    def _ended(self, topic: str, task: "asyncio.Task[None]") -> None:
+    def _ended(self, topic: str, task: asyncio.Task[None]) -> None:
         """Restart a lookup whose task was cancelled from outside, as asyncio.run does at its end."""
         self._end_first_wait()
         if self._tasks.get(topic) is task:  # it was cancelled before it began

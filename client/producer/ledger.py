@@ -11,7 +11,7 @@ loop, except for `unsettled_records`. The ledger never sends anything.
 
 import asyncio
 from collections import defaultdict
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from penstock.client.producer.accumulator import PendingBatch, Waiter
 from penstock.client.producer.deliveries import DeliveryReporter
@@ -53,7 +53,7 @@ def begin_run(batch: PendingBatch, outputs: Outputs) -> None:
         outputs.enlist()
 
 
-Entry: TypeAlias = PendingBatch | SingleRecord
+type Entry = PendingBatch | SingleRecord
 
 
 class RecordIntake(Protocol):

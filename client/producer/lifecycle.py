@@ -119,7 +119,7 @@ class ProducerLifecycle:
 
     _session: ClientSession
     _dispatcher: BatchDispatcher
-    _ended: "asyncio.Future[None]"
+    _ended: asyncio.Future[None]
     """Done when the closing task has finished."""
 
     def __init__(self, refuse: Callable[[ClientClosedError], None], handle: ProducerHandle) -> None:
@@ -295,7 +295,7 @@ class ProducerLifecycle:
         self._closer = spawn(self._close())
         self._closer.add_done_callback(self._closer_ended)
 
-    def _closer_ended(self, closer: "asyncio.Task[None]") -> None:
+    def _closer_ended(self, closer: asyncio.Task[None]) -> None:
         """Replace a closing task that was cancelled, or in which a signal handler has raised."""
         if not closer.cancelled():
             closer.exception()  # else asyncio logs it

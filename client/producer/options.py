@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypedDict
 
 import grpc
 
@@ -21,13 +21,13 @@ from penstock.protocol.limits import (
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2
 
-OnDelivery: TypeAlias = Callable[[Delivery | None, PenstockError | None], object]
+type OnDelivery = Callable[[Delivery | None, PenstockError | None], object]
 """Called on the event loop with the delivery, or with the error."""
-OnBatch: TypeAlias = Callable[[BatchDelivery], None]
+type OnBatch = Callable[[BatchDelivery], None]
 """Called on the event loop once for each batch."""
 
-Acks: TypeAlias = Literal["none", "leader", "all"]
-CompressionName: TypeAlias = Literal["none", "gzip", "snappy", "lz4", "zstd"]
+type Acks = Literal["none", "leader", "all"]
+type CompressionName = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 
 ACKS = {"none": common_pb2.ACKS_NONE, "leader": common_pb2.ACKS_LEADER, "all": common_pb2.ACKS_ALL}
 DELIVERY_TIMEOUT_MS = 120_000

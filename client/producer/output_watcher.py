@@ -85,7 +85,7 @@ class OutputWatcher[T]:
         what_waits: str,
         on_due: Callable[[list[T]], None],
         now_ms: Callable[[], int],
-        lock: "threading.RLock | None" = None,
+        lock: threading.RLock | None = None,
     ) -> None:
         """`what_waits` begins the log line. `on_due` runs on the loop, under `lock`, with which threads may watch."""
         self._what_waits = what_waits

@@ -70,7 +70,7 @@ class ProducerHandle:
 class Reader(Protocol):
     """A consumer with a group or a queue, as senders see it. Any thread may use it."""
 
-    failed: dict["Outputs", None]
+    failed: dict[Outputs, None]
     """Its outputs that have failures."""
     is_group: bool
 
@@ -78,7 +78,7 @@ class Reader(Protocol):
     def is_open(self) -> bool:
         """Whether it may still commit or settle."""
 
-    def add_outputs(self, outputs: "Outputs") -> None:
+    def add_outputs(self, outputs: Outputs) -> None:
         """Note outputs that it may have to wait for. They may come twice."""
 
 
@@ -106,7 +106,7 @@ class Owner(Protocol):
 class Watcher(Protocol):
     """Waits for outputs."""
 
-    def on_settled(self, settled: Sequence["Outputs"]) -> None:
+    def on_settled(self, settled: Sequence[Outputs]) -> None:
         """Note that all of these records have results. Called on the producer's event loop."""
 
 

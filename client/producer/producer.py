@@ -35,7 +35,7 @@ from penstock.client.producer.senders import sender_here
 from penstock.client.producer.transaction import ProducerTransactionDependencies, Transaction
 from penstock.client.producer.transaction_manager import TransactionManager
 from penstock.client.producer.transaction_offsets import TransactionalConsumer
-from penstock.client.records import Delivery, K, NewRecord, V
+from penstock.client.records import Delivery, NewRecord
 from penstock.client.schemas.schema import SchemaArgument
 from penstock.client.schemas.serdes import RecordSerializer, serializer_of
 from penstock.client.tracing import RecordTracer
@@ -59,7 +59,7 @@ def closing_after(error: BaseException) -> Closing:
     return Closing(FLUSH_AT_CLOSE_S, f"{type(error).__name__} ended the producer's block", hurries=True)
 
 
-class Producer(RecordSender[V, K]):
+class Producer[V = bytes, K = bytes](RecordSender[V, K]):
     """The client that appends records to topics. Use it as an async context manager, from one event loop.
 
     Records of one partition are appended in the order of the calls. Settings:

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import CodeType
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any
 
 from penstock.client.errors import (
     BufferFullError,
@@ -36,7 +36,7 @@ from penstock.client.producer.record_types import (
     wrong_type,
 )
 from penstock.client.producer.senders import Sender, current, flushing, outputs_here, sender_here
-from penstock.client.records import Delivery, Headers, K, V
+from penstock.client.records import Delivery, Headers
 from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from opentelemetry.trace import Span
 
 
-class RecordSender(Generic[V, K]):
+class RecordSender[V = bytes, K = bytes]:
     """The base class of Producer and Transaction, with the methods that send. The subclasses set the attributes."""
 
     _accumulator: RecordAccumulator
@@ -81,7 +81,7 @@ class RecordSender(Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
         request_id: str | None = None,
-    ) -> "asyncio.Future[Delivery]":
+    ) -> asyncio.Future[Delivery]:
         """Send a record. The future returns the delivery, or raises PenstockError.
 
         If you drop the future, your next `flush` or commit raises the record's failure, or else `close`.
@@ -166,7 +166,7 @@ class RecordSender(Generic[V, K]):
         timestamp_ms: int | None = None,
         partition: int | None = None,
         request_id: str | None = None,
-        on_delivery: "OnDelivery | asyncio.Future[Delivery] | None" = None,
+        on_delivery: OnDelivery | asyncio.Future[Delivery] | None = None,
     ) -> None:
         """Send a record without waiting. `on_delivery(delivery, error)`, a plain function, runs on the event loop.
 
@@ -373,7 +373,7 @@ def send_traced(
         tracing.end_sending(span, None, None)
 
 
-def _settled(tracing: RecordTracer, span: "Span", future: "asyncio.Future[Delivery]") -> None:
+def _settled(tracing: RecordTracer, span: Span, future: asyncio.Future[Delivery]) -> None:
     if future.cancelled():
         tracing.end_sending(span, None, None)
         return

@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from operator import index
 from types import CodeType
-from typing import TYPE_CHECKING, Any, SupportsIndex, TypeVar
+from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from penstock.client.errors import InvalidRequestError, WrongTypeError
 from penstock.client.records import Headers, NewRecord
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from penstock.v1.producer_service_pb2 import PublishRecord
 
-Stamp = TypeVar("Stamp", int, int | None)
 _ADVICE: dict[type, str] = {
     str: ": encode it, for example 'text'.encode()",
     bytearray: ": convert it, for example bytes(value)",
@@ -78,7 +77,9 @@ def wrong_type(
     return None if problem is None else WrongTypeError(Reason.INVALID_ARGUMENT, problem)
 
 
-def fixed_fields(headers: Headers, timestamp_ms: Stamp, partition: int | None) -> tuple[Headers, Stamp, int | None]:
+def fixed_fields[Stamp: (int, int | None)](
+    headers: Headers, timestamp_ms: Stamp, partition: int | None
+) -> tuple[Headers, Stamp, int | None]:
     """Return these fields in a form that the program cannot change. The headers must have passed `check_record`."""
     return (
         list(map(tuple, headers)) if headers else (),  # type: ignore[arg-type]  # each tuple is a pair
@@ -88,7 +89,7 @@ def fixed_fields(headers: Headers, timestamp_ms: Stamp, partition: int | None) -
 
 
 def add_records(
-    messages: "RepeatedCompositeFieldContainer[PublishRecord]", records: Sequence[NewRecord], now_ms: int
+    messages: RepeatedCompositeFieldContainer[PublishRecord], records: Sequence[NewRecord], now_ms: int
 ) -> list[int]:
     """Add records that have passed `check_record` to a request. Return their timestamps, which default to `now_ms`."""
     stamps = [now_ms if record.timestamp_ms is None else record.timestamp_ms for record in records]

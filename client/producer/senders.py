@@ -31,7 +31,7 @@ from penstock.client.tasks import is_called_by
 
 MAX_ANCESTORS = 8
 """How many of the senders that it descends from a sender remembers. Tasks may start each other for ever."""
-THREADS = object()
+THREADS = sentinel("THREADS")
 """The ancestor of the threads that descend from no sender. Nothing shows for whom they work."""
 POOLS = ("concurrent.futures", "multiprocessing.pool")
 SERVERS = ("socketserver", "gunicorn", "gevent.pywsgi", "eventlet.wsgi", "grpc._server")
@@ -46,7 +46,7 @@ class Sender:
     """Returns its task, or None for a thread."""
     is_shared = False
     """All tasks and threads that have its context are this sender."""
-    call: "HandlerCall | None" = None
+    call: HandlerCall | None = None
     """The call of a handler that it is."""
     input: Any = None
     """What the handler works on that it is, or that it descends from."""
@@ -64,7 +64,7 @@ class Sender:
     """It has said that a job is done, so it answers for its outputs itself."""
     has_ended: Callable[[], bool] | None = None
     """For a thread or greenlet that descends from no sender, unless it belongs to a pool."""
-    starter: "Sender | None" = None
+    starter: Sender | None = None
     """Until it sends itself: the closest sender that it descends from and that has sent."""
 
     @property
@@ -138,7 +138,7 @@ class Sender:
         polls = any(one.is_open for one in self.readers)
         return is_other_work and self.task is NoneType and not polls and newest.last_future() is not None
 
-    def changed(self) -> "Sender":
+    def changed(self) -> Sender:
         """Return a copy with the same identity. The tasks that it has started so far keep the original."""
         changed = copy.copy(self)
         changed.latest = dict(self.latest)
@@ -173,7 +173,7 @@ class HandlerCall(Sender, Outputs):
         return self
 
     @property
-    def call(self) -> "HandlerCall":  # type: ignore[override]  # as above
+    def call(self) -> HandlerCall:  # type: ignore[override]  # as above
         """See Sender."""
         return self
 
@@ -258,7 +258,7 @@ def note_close(reader: Reader) -> None:
         ended_well.add(reader)
 
 
-def _note_end(reader: Reader, task: "asyncio.Future[object]") -> None:
+def _note_end(reader: Reader, task: asyncio.Future[object]) -> None:
     if reader.failed and not task.cancelled() and task.exception() is None:
         ended_well.add(reader)
 
@@ -277,7 +277,7 @@ def outputs_here(producer: ProducerHandle, topic: str) -> Outputs:
     return sender.outputs_for(producer, topic)
 
 
-def _new_sender(parent: Sender | None, task: "asyncio.Task[object] | None") -> Sender:
+def _new_sender(parent: Sender | None, task: asyncio.Task[object] | None) -> Sender:
     sender = Sender()
     sender.latest = {}
     ancestors: tuple[object, ...] = ()
@@ -309,7 +309,7 @@ def _end_of_caller() -> Callable[[], bool] | None:
     return None if thread is threading.main_thread() else lambda: not thread.is_alive()
 
 
-def _awaiting(task: "asyncio.Task[object]") -> list[object]:
+def _awaiting(task: asyncio.Task[object]) -> list[object]:
     """Return the identities of the tasks that wait for this one. They may flush or settle before they have sent."""
     found: list[object] = []
     with suppress(RecursionError):

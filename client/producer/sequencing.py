@@ -30,7 +30,7 @@ is never sent again.
 
 from collections import deque
 from collections.abc import Sized
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from penstock.client.errors import OutcomeUnknownError, RequestTimeoutError, is_retriable, is_unknown, make_error
 from penstock.client.producer.transaction_outcomes import ENDED_TRANSACTION
@@ -70,11 +70,7 @@ class RetryDelays(Protocol):
         """Start again with the shortest wait."""
 
 
-B = TypeVar("B", bound=SendableBatch)
-A = TypeVar("A")
-
-
-class InFlightBatch(Generic[B]):
+class InFlightBatch[B: SendableBatch]:
     """A batch in the window."""
 
     __slots__ = ("attempt", "batch", "error", "stamp", "uncertain")
@@ -90,7 +86,7 @@ class InFlightBatch(Generic[B]):
         """The error of the last attempt."""
 
 
-class BatchSendResult(NamedTuple, Generic[B, A]):
+class BatchSendResult[B: SendableBatch, A](NamedTuple):
     """The result of a batch: an answer or an error."""
 
     batch: B
@@ -98,7 +94,7 @@ class BatchSendResult(NamedTuple, Generic[B, A]):
     error: PenstockError | None
 
 
-class InFlightBatchWindow(Generic[B, A]):
+class InFlightBatchWindow[B: SendableBatch, A]:
     """The batches of one partition that were sent and have no result yet, with their sequence numbers.
 
     `closed` is the queue of batches that are not in the window yet. The accumulator fills it.

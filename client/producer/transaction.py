@@ -20,7 +20,6 @@ from penstock.client.producer.senders import Sender
 from penstock.client.producer.transaction_manager import OngoingTransaction, TransactionManager
 from penstock.client.producer.transaction_offsets import Offsets, TransactionalConsumer, TransactionOffsets
 from penstock.client.producer.transaction_outcomes import after_failure
-from penstock.client.records import K, V
 from penstock.client.schemas.serdes import RecordSerializer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -38,7 +37,7 @@ class ProducerTransactionDependencies(NamedTuple):
     """The serializer, if the producer has schemas."""
 
 
-class Transaction(RecordSender[V, K]):
+class Transaction[V = bytes, K = bytes](RecordSender[V, K]):
     """Records, and offsets of consumers, that become visible together or not at all. See `Producer.transaction`.
 
     `send` and the other methods for records are those of the producer. The end of the block waits for all results and
@@ -223,7 +222,7 @@ class Transaction(RecordSender[V, K]):
         await self._dispatcher.flush()
         await asyncio.sleep(0)  # the tasks that waited for these results may send more
 
-    def _abort(self) -> "asyncio.Task[None] | None":
+    def _abort(self) -> asyncio.Task[None] | None:
         self._is_aborted = True
         self._end()
         self._dispatcher.give_up(invalid("the transaction was aborted"))
@@ -232,7 +231,7 @@ class Transaction(RecordSender[V, K]):
     def _end(self) -> None:
         self._routes, self._refusal = {}, invalid("the transaction has ended: begin the next one")
 
-    def _failed(self, failed: "asyncio.Future[PenstockError]") -> None:
+    def _failed(self, failed: asyncio.Future[PenstockError]) -> None:
         """Take no more records: the transaction can only be aborted."""
         if not failed.cancelled() and self._refusal is None:
             self._routes, self._refusal = {}, after_failure(failed.result())

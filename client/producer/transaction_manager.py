@@ -169,7 +169,7 @@ class TransactionManager:
             closed = ClientClosedError(Reason.NOT_SERVING, "the producer was closed")
             raise commit_unknown(closed) from None
 
-    def abort(self, parts: Sequence[TransactionOffsets]) -> "asyncio.Task[None] | None":
+    def abort(self, parts: Sequence[TransactionOffsets]) -> asyncio.Task[None] | None:
         """Abort the open transaction, and rewind its consumers. Return the task that tells the coordinator, if any."""
         ongoing, self.open = self.open, None
         for part in parts:
@@ -207,7 +207,7 @@ class TransactionManager:
         if self._ending is not None:
             await end_tasks([self._ending])
 
-    async def _attempt_ended(self, attempt: "asyncio.Task[None]") -> None:
+    async def _attempt_ended(self, attempt: asyncio.Task[None]) -> None:
         """Wait for an attempt to end a transaction. Start an abort again that was cancelled from outside."""
         await asyncio.wait([attempt])
         if attempt.cancelled() and attempt is self._ending and self._to_abort is not None:
@@ -243,7 +243,7 @@ class TransactionManager:
                 raise
             self._stopped = error
 
-    async def _end(self, ongoing: OngoingTransaction, outcome: "pb.TransactionOutcome.ValueType") -> None:
+    async def _end(self, ongoing: OngoingTransaction, outcome: pb.TransactionOutcome.ValueType) -> None:
         request = pb.EndTransactionRequest(transactional_id=self._name, outcome=outcome, group_ids=ongoing.groups)
         request.producer_id, request.producer_epoch = ongoing.identity
         for topic_id, partition in ongoing.partitions:
@@ -324,12 +324,12 @@ class TransactionManager:
             return ProducerFencedError(Reason.PRODUCER_FENCED, text, error.metadata)
         return type(error)(error.reason, error.message, error.metadata)
 
-    def _run(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def _run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self._ending = spawn(work)
         self._ending.add_done_callback(self._tried)
         return self._ending
 
-    def _tried(self, task: "asyncio.Task[None]") -> None:
+    def _tried(self, task: asyncio.Task[None]) -> None:
         """Repeat an abort that was not answered, since read_committed consumers are blocked until it succeeds.
 
         Also retrieves the task's exception, which nobody else may do: the application's wait may have been cancelled.

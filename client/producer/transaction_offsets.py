@@ -4,14 +4,14 @@ To "stage" offsets is to add them to the transaction, like Kafka's sendOffsetsTo
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Protocol, TypeAlias
+from typing import Protocol
 from weakref import WeakKeyDictionary
 
 from penstock.client.network.addressee import ClusterIdentityGuard
 from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
 from penstock.client.records import CommitPoint, TopicPartition
 
-Offsets: TypeAlias = Mapping[TopicPartition, int | CommitPoint]
+type Offsets = Mapping[TopicPartition, int | CommitPoint]
 """The offset of the next record to read, for each partition."""
 
 

@@ -45,7 +45,7 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
         self._lose = lose
         self._is_due = False
 
-    def add_send(self, take: Callable[[], None]) -> "asyncio.Future[None]":
+    def add_send(self, take: Callable[[], None]) -> asyncio.Future[None]:
         """Call `take` in its turn, unless the future is cancelled before. The future gets its error."""
         pending = _PendingSend()
         self[pending] = partial(copy_context().run, take), self._now_ms() + PATIENCE_MS

@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from io import BytesIO
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from penstock.client.errors import InvalidSchemaError
 from penstock.client.schemas.avro_limits import RECORDS, checked_end, defined, marked, needs_check
@@ -21,7 +21,7 @@ from penstock.protocol.schemas.avro_parsing import AvroSchemaParser, FieldDefaul
 # A "form" is a schema or a part of one, in the shape that `fastavro.parse_schema` returns. `used` are the schemas that
 # the root schema refers to.
 
-_Purpose: TypeAlias = Literal["writing", "reading", "classes"]
+type _Purpose = Literal["writing", "reading", "classes"]
 """What a schema's defaults are for. For reading into "classes", a record that is one of several types has its name."""
 _INSIDE = {"array": "items", "map": "values"}
 _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
@@ -46,7 +46,7 @@ def parse(schema: SchemaText, defaults_for: _Purpose | None = None) -> Any:
     return form.marked(form.root)
 
 
-def _form_of(schema: SchemaText, defaults_for: _Purpose | None) -> "_FastavroForm":
+def _form_of(schema: SchemaText, defaults_for: _Purpose | None) -> _FastavroForm:
     try:
         *used, root = [json.loads(text) for text in dict.fromkeys(_texts(schema))]
         if defaults_for and not used:  # only the registry's schemas have references

@@ -48,7 +48,7 @@ from penstock.client.schemas.exact_values import shown as shown
 
 # ---- The fields of dataclasses and pydantic models: names, types and defaults.
 
-NO_DEFAULT = object()
+NO_DEFAULT = sentinel("NO_DEFAULT")
 _COLLECTIONS = (list, dict, set, frozenset, tuple)
 
 

@@ -18,7 +18,7 @@ from penstock.client.schemas.avro_limits import RECORDS, defined, named_types
 from penstock.client.schemas.codec import library
 from penstock.client.schemas.exact_values import Convert, MismatchError, exact_float, shown
 
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 _NULL = "null", None
 _HINT = "-type"
 """The key with which a dictionary may name its record for fastavro."""

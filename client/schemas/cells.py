@@ -12,7 +12,7 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import cache, partial
 from json.encoder import encode_basestring
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from urllib.parse import unquote
 from uuid import UUID
 
@@ -24,7 +24,7 @@ from penstock.client.schemas.codec import SchemaText
 from penstock.client.schemas.field_values import UNSAID, Notation, Point
 from penstock.client.schemas.json_values import has_clock, read_json, url_safe_base64
 
-Parse: TypeAlias = Callable[[str], str]
+type Parse = Callable[[str], str]
 """A function that returns the JSON of a cell. It raises ValueError with a text that completes "which ..."."""
 
 
@@ -58,7 +58,7 @@ class CellType(NamedTuple):
             raise ValueError("is empty, but needs a value")
         raise ValueError(f"has {shown(cell)}, which {', and '.join(dict.fromkeys(problems))}{self._advice(cell)}")
 
-    def written_in(self, notation: Notation) -> "CellType":
+    def written_in(self, notation: Notation) -> CellType:
         """Return the type that reads its numbers as the user has said."""
         return self._replace(parsers=[_written_in(notation, parse) for parse in self.parsers])
 
@@ -106,7 +106,7 @@ class CellParser:
             raise ValueError(f"its cell {error}") from None
 
 
-_Types: TypeAlias = tuple[CellType, Callable[[str], CellType]]
+type _Types = tuple[CellType, Callable[[str], CellType]]
 """The type of a cell that is a whole value, and a function that returns the type of a column."""
 
 # ---- The parsers.
@@ -336,7 +336,7 @@ class _Subschema(NamedTuple):
     form: Any
     document: SchemaText
 
-    def parts(self) -> "Iterator[_Subschema]":
+    def parts(self) -> Iterator[_Subschema]:
         """Yield this one and those that it refers to or combines, as far as they are objects."""
         waiting = [self]
         for _ in range(MAX_SUBSCHEMAS):
@@ -349,7 +349,7 @@ class _Subschema(NamedTuple):
                 waiting += [one._replace(form=part) for word in _COMBINING_WORDS for part in one.form.get(word, ())]
                 waiting += [one.target(one.form["$ref"])] if isinstance(one.form.get("$ref"), str) else []
 
-    def target(self, reference: str) -> "_Subschema":
+    def target(self, reference: str) -> _Subschema:
         """Follow a reference. One that is no JSON pointer allows anything."""
         name, _, pointer = reference.partition("#")
         try:
@@ -361,7 +361,7 @@ class _Subschema(NamedTuple):
             return self._replace(form=True)
         return _Subschema(form if pointer[:1] in ("", "/") else True, document)
 
-    def of_property(self, name: str) -> "list[_Subschema]":
+    def of_property(self, name: str) -> list[_Subschema]:
         """Return the schemas that this object has for a property."""
         form = self.form
         found = [part for pattern, part in form.get("patternProperties", {}).items() if _matches(pattern, name)]

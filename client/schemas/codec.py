@@ -6,15 +6,15 @@ A codec converts between objects and bytes. It does not write the schema's id: t
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib import import_module
-from typing import Any, Literal, Protocol, TypeAlias
+from typing import Any, Literal, Protocol
 
 from penstock._extras import install_command
 from penstock.client.errors import InvalidRequestError
 from penstock.protocol.varints import read_varint, varint
 
-Format: TypeAlias = Literal["avro", "json", "protobuf"]
+type Format = Literal["avro", "json", "protobuf"]
 FORMATS: tuple[Format, ...] = ("avro", "json", "protobuf")
-Decode: TypeAlias = Callable[[bytes], Any]
+type Decode = Callable[[bytes], Any]
 """A function that makes an object from framed data. It may raise any exception if it cannot."""
 
 
@@ -29,7 +29,7 @@ class SchemaText:
     format: Format
     text: str
     """The schema's text. For Protobuf, it is a FileDescriptorProto in base64."""
-    uses: "Mapping[str, SchemaText]" = field(default_factory=dict)
+    uses: Mapping[str, SchemaText] = field(default_factory=dict)
     """The schemas that it refers to, by the name that they have in the text."""
 
 

@@ -6,12 +6,12 @@ import struct
 from collections.abc import Callable
 from math import isinf
 from numbers import Integral
-from typing import Any, TypeAlias
+from typing import Any
 
-Convert: TypeAlias = Callable[[Any], Any]
+type Convert = Callable[[Any], Any]
 SHOWN = 60
 """How many characters of an invalid value an error shows."""
-_UNSET = object()
+_UNSET = sentinel("_UNSET")
 _FLOAT = struct.Struct("<f")
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import StrEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from penstock.client.date_formats import (
     PER_SECOND,
@@ -35,7 +35,6 @@ _RECENT = {
     for unit, digits in SECOND_DIGITS.items()
 }
 """The numbers of each type of timestamp from 2001 to 2286, about which there is no doubt."""
-_Parsed = TypeVar("_Parsed")
 
 
 class Point(StrEnum):
@@ -67,7 +66,7 @@ class Notation(NamedTuple):
 UNSAID = Notation()
 
 
-def _parsed(parse: Callable[[str], _Parsed], text: str, kind: str, example: str) -> _Parsed:
+def _parsed[Parsed](parse: Callable[[str], Parsed], text: str, kind: str, example: str) -> Parsed:
     try:
         return parse(text)
     except DateError as error:

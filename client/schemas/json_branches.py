@@ -7,10 +7,10 @@ A "node" is a schema or a part of one.
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from itertools import combinations
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import unquote
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 _TARGET = "(target)"
 """The node that a `$ref` leads to."""
 OTHER_KEYS = "(other keys)"

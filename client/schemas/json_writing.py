@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache, partial
 from itertools import combinations
 from math import isfinite
-from typing import Any, TypeAlias
+from typing import Any
 
 from penstock.client.schemas import json_branches as branches
 from penstock.client.schemas.avro_types import is_model
@@ -28,7 +28,7 @@ from penstock.client.schemas.json_branches import BranchFinder, Node
 from penstock.client.schemas.json_class_schemas import linked_schema
 from penstock.client.schemas.json_members import Members, class_of, fields_in
 
-_Check: TypeAlias = Callable[[Any], object]
+type _Check = Callable[[Any], object]
 MAX_CLASSES = 100
 """For how many classes of values a type remembers its check."""
 
@@ -43,7 +43,7 @@ class ValueChecks:
         self._objects: dict[type, _Check] = {}
         self._any = TypeCheck(self, [Any])
 
-    def of(self, kinds: Sequence[Any]) -> "TypeCheck":
+    def of(self, kinds: Sequence[Any]) -> TypeCheck:
         """Return the check of values that have one of these types."""
         return self._any if not kinds or Any in kinds else TypeCheck(self, kinds)
 

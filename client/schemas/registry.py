@@ -7,7 +7,7 @@ from penstock.client.schemas.codec import Format, SchemaText
 from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as pb
 
-TYPES: dict[Format, "pb.SchemaType.ValueType"] = {
+TYPES: dict[Format, pb.SchemaType.ValueType] = {
     "avro": pb.SCHEMA_TYPE_AVRO,
     "json": pb.SCHEMA_TYPE_JSON,
     "protobuf": pb.SCHEMA_TYPE_PROTOBUF,

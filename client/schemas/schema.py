@@ -5,13 +5,12 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from types import UnionType
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar, overload
+from typing import Any, Protocol, overload
 
 from google.protobuf.message import Message
 
 from penstock.client.checks import invalid, one_of
 from penstock.client.errors import InvalidSchemaError
-from penstock.client.records import V
 from penstock.client.schemas.codec import (
     FORMATS,
     HEAD_BYTES,
@@ -65,7 +64,7 @@ _SIGNS_OF_PROTO = (";", "{", "\n")
 _AVRO_TYPES = frozenset(("null", "boolean", "int", "long", "float", "double", "bytes", "string"))
 
 
-class Schema(Generic[V]):
+class Schema[V = bytes]:
     """The schema of keys or values, with settings. With default settings, a client also takes the class itself.
 
     `of` is a dataclass, a pydantic model, another type such as `str` or `list[Order]`, or a generated protobuf class.
@@ -86,7 +85,7 @@ class Schema(Generic[V]):
     ) -> None: ...
     @overload
     def __init__(
-        self: "Schema[Any]",
+        self: Schema[Any],
         of: Mapping[str, Any] | Sequence[Any] | str | Path | UnionType,
         *,
         format: Format | None = ...,
@@ -113,7 +112,7 @@ class Schema(Generic[V]):
         self.codec(self.format)  # finds errors now
 
     @classmethod
-    def as_written(cls) -> "Schema[Any]":
+    def as_written(cls) -> Schema[Any]:
         """For consumers: read everything with the schema that it was written with, into dictionaries and the like.
 
         Data without a schema that the cluster knows stays bytes.
@@ -172,20 +171,18 @@ def schema_of(given: Any) -> Schema[Any]:
 
 # ---- The schemas of a client's topics.
 
-_V_co = TypeVar("_V_co", covariant=True)
 
-
-class _Untyped(Protocol[_V_co]):
+class _Untyped[V](Protocol):
     """A dictionary or a union as a schema. Type checkers then take keys or values for `Any` rather than for bytes.
 
     They find the parameter in `__reduce__`, since both classes declare that it returns a tuple of `Any`.
     """
 
-    def __reduce__(self) -> str | tuple[_V_co, ...]: ...
+    def __reduce__(self) -> str | tuple[V, ...]: ...
     def __getitem__(self, key: Any, /) -> Any: ...
 
 
-SchemaArgument: TypeAlias = type[V] | Schema[V] | _Untyped[V] | None
+type SchemaArgument[V] = type[V] | Schema[V] | _Untyped[V] | None
 """What clients take as `value_schema` and `key_schema`: one schema, or a dictionary with one for each topic."""
 
 

@@ -6,7 +6,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple
 
 from penstock.client.checks import one_of
 from penstock.client.errors import BufferFullError, IncompatibleSchemaError, UndecodableRecordError, UnknownSchemaError
@@ -234,7 +234,7 @@ def encoded(codec: SchemaCodec, topic: str, part: str, value: Any) -> bytes:
 # Each record names the schema with which it was written. A schema is fetched once, when its first record comes. Until
 # then its records wait, and other partitions go on.
 
-OnUndecodable: TypeAlias = Literal["error", "skip", "raw"]
+type OnUndecodable = Literal["error", "skip", "raw"]
 CHOICES = ("error", "skip", "raw")
 MAX_SCHEMAS = 1_000
 """At most this many schemas are remembered."""
@@ -355,7 +355,7 @@ class RecordDeserializer:
         """Begin to fetch a schema, unless that has begun."""
         self._fetching(schema_id).add_done_callback(lambda _: on_done())
 
-    def _fetching(self, schema_id: int) -> "asyncio.Task[None]":
+    def _fetching(self, schema_id: int) -> asyncio.Task[None]:
         task = self._tasks.get(schema_id)
         if task is None:
             task = self._tasks[schema_id] = spawn(self._fetch(schema_id))

@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Self, TypeAlias, TypeVar
+from typing import Self
 
 import certifi
 import grpc
@@ -51,8 +51,7 @@ def system_authorities() -> bytes | None:
 # ---- The credentials.
 
 _LOG = logging.getLogger("penstock.client")
-_T = TypeVar("_T")
-_File: TypeAlias = str | os.PathLike[str]
+type _File = str | os.PathLike[str]
 
 
 def tls(
@@ -207,7 +206,7 @@ def _read_key(path: str, password: str) -> bytes:
     return key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.NoEncryption())
 
 
-def _read_with(reader: Callable[[Path], _T], path: str) -> _T:
+def _read_with[T](reader: Callable[[Path], T], path: str) -> T:
     try:
         return reader(Path(path))
     except FileError as error:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from datetime import date, time
 from decimal import Decimal
 from functools import reduce
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -33,7 +33,7 @@ MAX_EXACT_INTEGER = 2**53
 TEXT = pa.string()
 EMPTY_OBJECT = pa.map_(TEXT, pa.null())
 """The type of objects that have no fields so far. Parquet and DuckDB have no struct without fields."""
-FieldPath: TypeAlias = tuple[str | None, ...]
+type FieldPath = tuple[str | None, ...]
 """A place within a type: the names of the fields that lead there, with None for the items of a list or map."""
 _UNITS = ("s", "ms", "us", "ns")
 

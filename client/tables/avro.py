@@ -58,7 +58,7 @@ class _Peer(NamedTuple):
     form: Any
     named: Mapping[str, Any]
 
-    def branches(self) -> "dict[str, _Peer]":
+    def branches(self) -> dict[str, _Peer]:
         """Return the types of a union by their full names, without null. Any other type is its only branch."""
         forms = self.form if isinstance(self.form, list) else [self.form]
         named = {_name_of(one): self.named.get(one, {"type": one}) if isinstance(one, str) else one for one in forms}
@@ -68,7 +68,7 @@ class _Peer(NamedTuple):
 class AvroDecoder:
     """The decoder for one Avro schema."""
 
-    def __init__(self, schema: SchemaText, versions: "Iterable[AvroDecoder]" = ()) -> None:
+    def __init__(self, schema: SchemaText, versions: Iterable[AvroDecoder] = ()) -> None:
         """`versions` has the decoders of all versions, if any has a union. Raises InvalidSchemaError and ValueError."""
         self._parsed = parsed = parse(schema)
         self._named, self._needs_check = named_types(parsed), needs_check(parsed)

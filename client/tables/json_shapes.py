@@ -17,8 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime
 from functools import reduce
-from types import MappingProxyType
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple
 from urllib.parse import unquote
 
 import pyarrow as pa
@@ -36,7 +35,7 @@ from penstock.client.tables.arrow_types import (
     number_text,
 )
 
-Form: TypeAlias = Literal[
+type Form = Literal[
     "open", "boolean", "integer", "long", "decimal", "number", "string", "date", "date-time", "object", "map", "array"
 ]
 """The kind of a shape. Most are named as in JSON Schema. The others:
@@ -74,21 +73,21 @@ class Shape(NamedTuple):
     """Whether a schema names the type. Otherwise it was inferred from values."""
     is_strict: bool = False
     """Whether a value that does not fit contradicts the schema. Otherwise the shape widens."""
-    fields: "Mapping[str, Shape]" = MappingProxyType({})
+    fields: Mapping[str, Shape] = frozendict()
     """The fields of an object. An array or a map has one for its items, whose name is empty."""
     names: int = 1
     """How many undeclared leaf fields it has on all levels, or is itself. See `bounded`."""
 
     @property
-    def item(self) -> "Shape":
+    def item(self) -> Shape:
         """The shape of an array's items, or of a map's values."""
         return self.fields[_ITEM]
 
-    def having(self, fields: "Mapping[str, Shape]") -> "Shape":
+    def having(self, fields: Mapping[str, Shape]) -> Shape:
         """Return this shape with other fields."""
         return self._replace(fields=fields, names=sum(field.names for field in fields.values()) if fields else 1)
 
-    def having_item(self, item: "Shape") -> "Shape":
+    def having_item(self, item: Shape) -> Shape:
         """Return this array or map with another shape for its items."""
         return self.having({_ITEM: item})
 
@@ -318,7 +317,7 @@ class _Scope:
     depth: int = 0
     """How many objects and arrays enclose the value that is described here."""
 
-    def nested(self) -> "_Scope":
+    def nested(self) -> _Scope:
         """Return the scope of a field or an item."""
         return _Scope(self.document, self.followed, self.depth + 1)
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -63,7 +63,7 @@ _LONG_FRACTION = re.compile(rb"[\d.]{16}|\d[eE][+-]?\d{3}")
 """Matches each number with a fraction or an exponent that a float may round."""
 _LOG = logging.getLogger("penstock.client")
 
-_Fitter: TypeAlias = Callable[[Any], Any]
+type _Fitter = Callable[[Any], Any]
 """A function that returns a value as Arrow takes it for some type, or raises ValueError."""
 
 

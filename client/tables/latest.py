@@ -12,7 +12,7 @@ import pickle
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from tempfile import SpooledTemporaryFile
-from typing import IO, TypeAlias
+from typing import IO
 
 from penstock.client.consumer.fetched import new_record
 from penstock.client.records import Record
@@ -21,9 +21,9 @@ from penstock.client.tables.scan import Chunk, Offsets, chunked
 
 _LOG = logging.getLogger("penstock.client")
 
-_Candidate: TypeAlias = tuple[int, int, int]
+type _Candidate = tuple[int, int, int]
 """The timestamp, partition and offset of a record."""
-SameKeys: TypeAlias = Callable[[Collection[bytes]], Sequence[Sequence[bytes]]]
+type SameKeys = Callable[[Collection[bytes]], Sequence[Sequence[bytes]]]
 """A function that returns each group of keys that are one key in several versions, the oldest first."""
 
 

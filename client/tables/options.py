@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, Literal, TypeAlias, TypedDict, get_args
+from typing import Any, Literal, TypedDict, get_args
 
 import grpc
 
@@ -11,11 +11,11 @@ from penstock.client.checks import between, commit_point, invalid, one_of
 from penstock.client.places import FoundPlace, named
 from penstock.client.records import BeforeEnd, CommitPoint, Position, Timestamp
 
-Bootstrap: TypeAlias = str | Sequence[str]
-DataFormat: TypeAlias = Literal["auto", "schema", "json", "text", "bytes"]
-Bound: TypeAlias = Position | datetime | Mapping[int, int | CommitPoint]
+type Bootstrap = str | Sequence[str]
+type DataFormat = Literal["auto", "schema", "json", "text", "bytes"]
+type Bound = Position | datetime | Mapping[int, int | CommitPoint]
 """One end of a range, as the application gives it."""
-ParsedBound: TypeAlias = FoundPlace | CommitPoint | dict[int, CommitPoint]
+type ParsedBound = FoundPlace | CommitPoint | dict[int, CommitPoint]
 MAX_PIECE_ROWS = 10_000_000
 MAX_PIECE_BYTES = 256 * 1024 * 1024
 """The limit for a "piece" (one table of `read_pieces`). It keeps a column below the 2 GiB of Arrow's strings."""

@@ -32,14 +32,14 @@ SAMPLE_OFFSETS = 20
 class TablePiece:
     """Some rows of a topic, and the offsets that follow them."""
 
-    table: "pa.Table"
+    table: pa.Table
     offsets: Mapping[int, CommitPoint]
     """The next offset of each partition, after this piece and those before it. Pass it as `since` to continue."""
     topic_id: bytes
     """The topic that the offsets belong to. A topic that is deleted and created again has another id."""
     lineage: TopicLineage = NO_LINEAGE
     """The topics that this one continues, after restores and promotions."""
-    _sourced: "SourcedTable | None" = field(default=None, repr=False, compare=False, kw_only=True)
+    _sourced: SourcedTable | None = field(default=None, repr=False, compare=False, kw_only=True)
 
     @property
     def undecoded(self) -> int:
@@ -56,7 +56,7 @@ class TablePiece:
         return source.builder.originals(source.keys_and_values()[1]) if source else [{} for _ in range(len(table))]
 
 
-def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> "pa.Table":
+def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> pa.Table:
     """Return the committed records of a topic as an Arrow table. See docs/tables.md for its columns.
 
     It reads up to the end that the topic has at the call, and blocks meanwhile. A record that cannot be decoded keeps
@@ -112,7 +112,7 @@ def _checked(options: TableOptions) -> TableConfig:
     return config
 
 
-def concat_pieces(pieces: "Iterable[TablePiece | pa.Table]") -> "pa.Table":
+def concat_pieces(pieces: Iterable[TablePiece | pa.Table]) -> pa.Table:
     """Return one table of pieces, or of their tables, also if their columns differ. Raises ValueError for none.
 
     Prefer the pieces: where a column has become text, they are decoded again, while tables can only be converted.
@@ -123,7 +123,7 @@ def concat_pieces(pieces: "Iterable[TablePiece | pa.Table]") -> "pa.Table":
     return merged(list(map(with_source, pieces)))
 
 
-def with_source(piece: "TablePiece | pa.Table") -> "SourcedTable":
+def with_source(piece: TablePiece | pa.Table) -> SourcedTable:
     """Return the table of a piece with its source, unless the application has replaced the table."""
     from penstock.client.tables.merging import SourcedTable  # noqa: PLC0415 - it imports pyarrow
 
@@ -182,7 +182,7 @@ def _after(records: list[Record]) -> Offsets:
     return {number: CommitPoint(one.offset + 1, one.leader_epoch) for number, one in last.items()}
 
 
-def _learn_columns(builder: "TableBuilder", bootstrap: Bootstrap, topic: str, config: TableConfig) -> None:
+def _learn_columns(builder: TableBuilder, bootstrap: Bootstrap, topic: str, config: TableConfig) -> None:
     """Show the builder the topic's last records, so that queries find their columns in an empty range too."""
     last = replace(config, since=BeforeEnd(SAMPLE_OFFSETS), until="latest", on_deleted="skip")
     with suppress(PenstockError), closing(TopicScan(bootstrap, topic, last)) as scan:  # the range itself is read

@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import reduce
 from operator import itemgetter
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 import pyarrow as pa
 
@@ -62,7 +62,7 @@ _BEGINS_AN_OBJECT = re.compile(rb"(\xef\xbb\xbf)?\s*(\{|\s$)")
 _FIRST_MESSAGE = b"\0"  # the path to the first message type of a file
 _LOG = logging.getLogger("penstock.client")
 
-_Part: TypeAlias = tuple[list[int], pa.Array]
+type _Part = tuple[list[int], pa.Array]
 """Rows in ascending order, and an element for each."""
 
 
@@ -317,7 +317,7 @@ class _ColumnDecoder:
                 waiting += [subset[len(subset) // 2 :], subset[: len(subset) // 2]]
         return parts
 
-    def _attempt(self, decoder: Decoder, values: list[bytes], max_bytes: float) -> "pa.Array | Exception":
+    def _attempt(self, decoder: Decoder, values: list[bytes], max_bytes: float) -> pa.Array | Exception:
         """Return the values as columns, or what a bad one has raised. Raises PieceTooLargeError."""
         try:
             array = self._shaped(decoder, decoder.decode(values, max_bytes))

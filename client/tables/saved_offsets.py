@@ -46,7 +46,7 @@ class _Progress(NamedTuple):
         """The offset below which nothing is missing."""
         return min([self.end, *(gap.start for gap in self.gaps)])
 
-    def joined(self, later: "_Progress") -> "_Progress":
+    def joined(self, later: _Progress) -> _Progress:
         """Return what both have read together, or somewhat less."""
         end, gaps = later if later.end >= self.end else self
         complete = max(self.complete, later.complete)

@@ -11,7 +11,7 @@ A "bound" is the `since` or `until` of the range: one position for all partition
 import logging
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from penstock.client.blocking.admin import Admin
 from penstock.client.blocking.consumer import Consumer
@@ -38,9 +38,9 @@ from penstock.client.tables.saved_offsets import ScannedTopic, names_its_topic
 from penstock.protocol.lineage import NO_LINEAGE
 from penstock.protocol.reasons import Reason
 
-Offsets: TypeAlias = dict[int, CommitPoint]
+type Offsets = dict[int, CommitPoint]
 """By partition number: the next offset to read, with the leader epoch of the record before it, if known."""
-Chunk: TypeAlias = tuple[list[Record], Offsets]
+type Chunk = tuple[list[Record], Offsets]
 POLL_TIMEOUT_S = 0.2
 MAX_RUNS = 1_000
 """The most runs of records that are read past an open transaction in a partition. Saved offsets remember each."""

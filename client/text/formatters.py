@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from penstock.client import Record, Schema
 from penstock.client.schemas.codec import HEAD_BYTES, Decode, SchemaText
@@ -33,7 +33,7 @@ DEFAULTS = {
 }
 TSV_COLUMNS = ("topic", "partition", "offset", "timestamp_ms", "key", "value", "headers")
 
-Formatter: TypeAlias = Callable[[Record], bytes]
+type Formatter = Callable[[Record], bytes]
 
 
 def encoded(data: bytes, encoding: BytesEncoding) -> bytes:

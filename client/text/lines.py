@@ -105,7 +105,7 @@ class LineParser:
         )
 
     @classmethod
-    def of(cls, pairs: Sequence[str], key: str | None = None, *, binary_keys: bool = False) -> "LineParser":
+    def of(cls, pairs: Sequence[str], key: str | None = None, *, binary_keys: bool = False) -> LineParser:
         """Create a parser from properties. Raises PropertyError."""
         properties = read_properties(pairs, DEFAULTS)
         given = {pair.partition("=")[0] for pair in pairs}

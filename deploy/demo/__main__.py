@@ -205,7 +205,7 @@ async def story(cluster: DevCluster) -> bool:
     return _verdict(ledger, seen, await read_back(cluster.bootstrap))
 
 
-async def _caught_up(consumer: Consumer, following: "asyncio.Task[None]") -> None:
+async def _caught_up(consumer: Consumer, following: asyncio.Task[None]) -> None:
     ends = await consumer.end_offsets([TopicPartition(TOPIC, index) for index in range(PARTITIONS)])
     async with asyncio.timeout(SERVED_AGAIN_TIMEOUT_S):
         while any(consumer.position(partition) < end for partition, end in ends.items()):

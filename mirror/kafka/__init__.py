@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 async def open_kafka_source(
     bootstrap: str, properties: Path | PropertiesFile | None, *, unverified: bool = False
-) -> "KafkaSource":
+) -> KafkaSource:
     """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError if a retry would not help.
 
     `bootstrap` has addresses separated by commas; if it is empty, the file's are used. `properties` is the file that

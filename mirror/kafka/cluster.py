@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from penstock.client.records import TopicPartition
 from penstock.client.tasks import cancelled_afterwards, end_tasks
@@ -21,7 +20,6 @@ PATIENCE_S = 0.5
 RENEWAL_PAUSE_S = 0.2
 """The pause between two renewals of the metadata in the background."""
 MAX_SHOWN_FAILURES = 3
-_T = TypeVar("_T")
 
 
 class Cluster:
@@ -70,7 +68,7 @@ class Cluster:
         metadata = await self.metadata(names)
         self.topics.update(metadata.topics)
 
-    def renew_soon(self, name: str) -> "asyncio.Task[None] | None":
+    def renew_soon(self, name: str) -> asyncio.Task[None] | None:
         """Renew the leaders of this topic and of all known ones in the background. Return the task that does so."""
         self.topics.setdefault(name, TopicMetadata(0))
         if not self._is_closed and (self._renewal is None or self._renewal.done()):
@@ -164,7 +162,7 @@ async def time_limit(seconds: float = CALL_TIMEOUT_S) -> AsyncIterator[None]:
         raise SourceUnavailableError(f"the source did not answer within {seconds:g} s") from None
 
 
-async def together(calls: Iterable[Awaitable[_T]]) -> list[_T]:
+async def together[T](calls: Iterable[Awaitable[T]]) -> list[T]:
     """Run calls at the same time. The first failure ends the others, and is raised."""
     tasks = [asyncio.ensure_future(call) for call in calls]
     with cancelled_afterwards():
@@ -174,6 +172,6 @@ async def together(calls: Iterable[Awaitable[_T]]) -> list[_T]:
             await end_tasks(tasks)  # type: ignore[arg-type]  # their results do not matter to it
 
 
-def chunks(items: Sequence[_T], size: int) -> Iterator[Sequence[_T]]:
+def chunks[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     """Yield the items in parts for one request each."""
     return (items[begin : begin + size] for begin in range(0, len(items), size))

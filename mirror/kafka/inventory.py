@@ -5,7 +5,7 @@ That is the sizes of logs, offsets by time, ACLs, and a list of what the mirror 
 
 import contextlib
 from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.client.admin.access import Acl
 from penstock.client.records import TopicPartition
@@ -31,7 +31,6 @@ from penstock.protocol.address import Address
 OPTIONAL_TIMEOUT_S = 10.0
 """The timeout of a request that the mirror can do without."""
 MAX_SHOWN_NAMES = 5
-_T = TypeVar("_T")
 
 # Kafka's numbers
 _LATEST, _EARLIEST, _EARLIEST_LOCAL = -1, -2, -4
@@ -54,7 +53,7 @@ _OPERATIONS = {
 _OTHER_OPERATIONS = {13: "create_tokens", 14: "describe_tokens", 15: "two_phase_commit"}
 
 
-async def _or_empty(call: Awaitable[list[_T]]) -> list[_T]:
+async def _or_empty[T](call: Awaitable[list[T]]) -> list[T]:
     with contextlib.suppress(MirrorError):
         async with time_limit(OPTIONAL_TIMEOUT_S):
             return await call

@@ -5,7 +5,7 @@ import re
 import warnings
 from collections.abc import Iterator, Mapping
 from enum import IntEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from kafka import errors
 from kafka.net.sasl.scram import ScramClient as ScramClient
@@ -15,9 +15,9 @@ from kafka.record.legacy_records import LegacyRecordBatch as LegacyRecordBatch
 
 from penstock.protocol.printable import printable
 
-Fields: TypeAlias = Mapping[str, Any]
+type Fields = Mapping[str, Any]
 """A request by the names of Kafka's schema, in snake case. Fields that a version lacks are not sent."""
-Response: TypeAlias = Any
+type Response = Any
 """A response, with its fields as attributes. Fields that its version lacks have their defaults."""
 
 MAX_SHOWN_CHARACTERS = 300

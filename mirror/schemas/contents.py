@@ -33,7 +33,7 @@ class RegistryContents:
 
     versions: dict[VersionKey, pb.SchemaVersion] = field(default_factory=dict)
     """The versions, which only `put` changes. The messages themselves never change."""
-    compatibility: "dict[str, pb.Compatibility.ValueType]" = field(default_factory=dict)
+    compatibility: dict[str, pb.Compatibility.ValueType] = field(default_factory=dict)
     """The compatibility levels by subject. The empty name has the registry's own level, if it has one."""
     last_id: int = 0
     """The highest id that the source is known to have given out."""
@@ -95,7 +95,7 @@ def portions(
         yield portion
 
 
-def unless_default(level: "pb.Compatibility.ValueType") -> "pb.Compatibility.ValueType":
+def unless_default(level: pb.Compatibility.ValueType) -> pb.Compatibility.ValueType:
     """Return the level to copy for a whole registry that does not tell whether somebody has named it.
 
     Confluent's registry and Penstock before 0.23 say BACKWARD if nobody has. That must not replace the default here.

@@ -1,7 +1,7 @@
 """Parses the JSON that a mirror gets from a schema registry's REST API. An unexpected shape raises MirrorError."""
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.mirror.errors import MirrorError
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
@@ -12,7 +12,6 @@ MAX_NUMBER = 2**31 - 1
 LATEST = 0
 """The version number with which a reference names the latest version."""
 _TYPES = {"AVRO": pb.SCHEMA_TYPE_AVRO, "JSON": pb.SCHEMA_TYPE_JSON, "PROTOBUF": pb.SCHEMA_TYPE_PROTOBUF}
-T = TypeVar("T")
 
 
 class ListedVersion(NamedTuple):
@@ -26,7 +25,7 @@ class ListedVersion(NamedTuple):
     """Whether the version has a data contract: `metadata` or a `ruleSet`."""
 
 
-def of_type(value: object, kind: type[T], what: str) -> T:
+def of_type[T](value: object, kind: type[T], what: str) -> T:
     """Return a JSON value that has this type."""
     if not isinstance(value, kind):
         raise _malformed(what)
@@ -84,7 +83,7 @@ def _reference(value: object, context: str) -> pb.SchemaReference:
     )
 
 
-def level_of(config: Mapping[str, Any]) -> "pb.Compatibility.ValueType":
+def level_of(config: Mapping[str, Any]) -> pb.Compatibility.ValueType:
     """Return the compatibility level in an answer of /config, or UNSPECIFIED if it has none that is known here."""
     name = f"COMPATIBILITY_{config.get('compatibilityLevel') or config.get('compatibility') or ''}".upper()
     return dict(pb.Compatibility.items()).get(name, pb.COMPATIBILITY_UNSPECIFIED)

@@ -12,7 +12,7 @@ A registry without `GET /schemas` is read subject by subject.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, unquote
 
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
@@ -42,8 +42,6 @@ _STRICTER_DEFAULT = (
     "run `penstock schema set-compatibility backward --default` after the promotion"
 )
 _IGNORED_SETTINGS = ("alias", "normalize", "compatibilityGroup", "defaultRuleSet", "overrideRuleSet")
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 class RegistryReader:
@@ -226,7 +224,7 @@ def _resolve_latest(contents: RegistryContents) -> None:
             reference.version = latest.get(reference.subject, LATEST)
 
 
-async def _for_each(items: Iterable[Item], call: Callable[[Item], Awaitable[Result]]) -> None:
+async def _for_each[Item, Result](items: Iterable[Item], call: Callable[[Item], Awaitable[Result]]) -> None:
     """Make the calls in concurrent rounds. Raises the first error after the other calls of its round have ended."""
     remaining = iter(items)
     while batch := list(islice(remaining, PARALLEL_REQUESTS)):

@@ -28,7 +28,7 @@ class KnownFaults(NamedTuple):
     damaged: frozenset[tuple[str, str]] = frozenset()  # damaged replicas, as `topic/index` and node id
 
     @classmethod
-    def of(cls, table: LinkTable, now_ms: int) -> "KnownFaults":
+    def of(cls, table: LinkTable, now_ms: int) -> KnownFaults:
         """Return the faults that the link table currently shows."""
         # `link[:2]` is the caller and the callee.
         links = frozenset(frozenset(link[:2]) for link in table.broken(now_ms))

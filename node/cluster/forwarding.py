@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Container, Iterator
 from enum import Enum
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import grpc
 
@@ -33,7 +33,6 @@ COORDINATOR_MOVES = LEADER_MOVES | {Reason.NOT_COORDINATOR, Reason.COORDINATOR_L
 RETRIABLE = frozenset(reason for reason in Reason if reason.outcome is Outcome.RETRIABLE)
 _READY, _NO_LEADER = grpc.ChannelConnectivity.READY, Reason.LEADER_NOT_AVAILABLE  # members of enums are slow to look up
 
-Result = TypeVar("Result")
 Stop = Callable[[], object]
 """Ends some work, whose outcome is then not reported."""
 
@@ -76,7 +75,7 @@ def leader_of(topic: TopicInfo, info: PartitionInfo, image: Callable[[], Metadat
     return new(Owner, (info.leader, role, is_current, _NO_LEADER))  # as Owner(...), but faster
 
 
-def coordinator_of(find: Callable[[], Result]) -> Result | Owner:
+def coordinator_of[Result](find: Callable[[], Result]) -> Result | Owner:
     """Return the result of `find` if this node coordinates, or else the node that its NOT_COORDINATOR error names."""
 
     def is_current() -> bool:
@@ -150,13 +149,13 @@ class _Attempt(Protocol):
         """Give it up, because its owner was replaced."""
 
 
-class SentAttempt(Generic[Result]):
+class SentAttempt[Result]:
     """An attempt without a task, on a channel that is connected. Its errors are those of `Forwarder.call`."""
 
     __slots__ = ("_done", "_effect", "_forwarder", "_owner", "_withdraw")
 
     def __init__(
-        self, forwarder: "Forwarder", owner: Owner, effect: Effect, done: Callable[[Result | PenstockError], None]
+        self, forwarder: Forwarder, owner: Owner, effect: Effect, done: Callable[[Result | PenstockError], None]
     ) -> None:
         self._forwarder, self._owner, self._effect, self._done = forwarder, owner, effect, done
         self._withdraw: Stop
@@ -240,7 +239,7 @@ class Forwarder:
             text = "this node has no session: no controller is elected, or this node is cut off; try another node"
             raise PenstockError(reason, text)
 
-    async def retry(
+    async def retry[Result](
         self,
         attempt: Callable[[bool], Awaitable[Result]],
         until_s: float,
@@ -268,7 +267,7 @@ class Forwarder:
                     raise retries.final(error)  # noqa: B904  mostly the same error
             await pause(news)
 
-    async def call(
+    async def call[Result](
         self,
         owner: Owner,
         send: Callable[[grpc.aio.Channel, float], Awaitable[Result]],

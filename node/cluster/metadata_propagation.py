@@ -8,7 +8,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 
@@ -24,9 +24,9 @@ RETRY_S = 0.05
 WAIT_S = 30.0
 """The timeout for calls without a deadline."""
 
-Leads: TypeAlias = Callable[[bytes], Awaitable[None]]
+type Leads = Callable[[bytes], Awaitable[None]]
 """Returns when this node leads all partitions of a topic that the metadata makes it lead."""
-Context: TypeAlias = grpc.aio.ServicerContext[Any, Any]
+type Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class MetadataPropagationWaiter:

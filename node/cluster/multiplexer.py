@@ -9,7 +9,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 
@@ -33,13 +33,13 @@ MAX_TIMEOUT_MS = 2**32 - 1
 """The longest timeout that fits into a message."""
 _BROKEN = "the connection to the other node has broken"
 
-MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
+type MultiplexedHandler = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
-Answer: TypeAlias = Callable[[bytes | PenstockError], None]
+type Answer = Callable[[bytes | PenstockError], None]
 """Takes the outcome of a call."""
-MultiplexedStarter: TypeAlias = Callable[[bytes, float, Answer], Stop]
+type MultiplexedStarter = Callable[[bytes, float, Answer], Stop]
 """A handler without a task. It answers once, possibly at once, unless it raises PenstockError or is stopped."""
-LateAnswer: TypeAlias = Callable[[bytes], None]
+type LateAnswer = Callable[[bytes], None]
 """Takes a response that arrived after its call was cancelled."""
 
 
@@ -173,7 +173,7 @@ class _ClientStream:
         return message
 
 
-def _settle(future: "asyncio.Future[bytes]", on_late: LateAnswer | None, outcome: bytes | PenstockError) -> None:
+def _settle(future: asyncio.Future[bytes], on_late: LateAnswer | None, outcome: bytes | PenstockError) -> None:
     if isinstance(outcome, PenstockError):
         if not future.done():
             future.set_exception(outcome)

@@ -18,7 +18,7 @@ async def ask_leaders(
     leaders: LeaderOffsetFetcher,
     queries: Sequence[consumer.OffsetQuery],
     timeout_s: float = LOOKUP_S,
-    isolation: "Isolation.ValueType" = COMMITTED,
+    isolation: Isolation.ValueType = COMMITTED,
 ) -> list[OffsetOrError]:
     """Ask once for each offset. The parts overlap, so a silent leader is waited for only once."""
     parts = []

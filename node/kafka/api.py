@@ -11,7 +11,7 @@ Each module of handlers lists them in a tuple `APIS`, and versions.py collects t
 import contextlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.producer_ids import ProducerIdManager
@@ -37,10 +37,8 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 from penstock.storage.disk_space import DiskSpaceStats
 
-Value = TypeVar("Value")
 
-
-class StateKey(Generic[Value]):
+class StateKey[Value]:
     """The key of one value in a `HandlerState`, which says its type. Keys compare by identity, so none collide."""
 
 
@@ -55,22 +53,22 @@ class HandlerState:
     def __init__(self) -> None:
         self._values: dict[object, Any] = {}
 
-    def get(self, key: StateKey[Value]) -> Value | None:
+    def get[Value](self, key: StateKey[Value]) -> Value | None:
         """Return the value, if there is one."""
         return cast("Value | None", self._values.get(key))
 
-    def get_or_create(self, key: StateKey[Value], create: Callable[[], Value]) -> Value:
+    def get_or_create[Value](self, key: StateKey[Value], create: Callable[[], Value]) -> Value:
         """Return the value, which the first call creates."""
         if key not in self._values:
             self._values[key] = create()
         value: Value = self._values[key]  # not `cast`, which would cost a function call for each Produce
         return value
 
-    def __setitem__(self, key: StateKey[Value], value: Value) -> None:
+    def __setitem__[Value](self, key: StateKey[Value], value: Value) -> None:
         """Keep a value."""
         self._values[key] = value
 
-    def pop(self, key: StateKey[Value]) -> Value | None:
+    def pop[Value](self, key: StateKey[Value]) -> Value | None:
         """Forget the value and return it, if there is one."""
         return cast("Value | None", self._values.pop(key, None))
 

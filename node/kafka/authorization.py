@@ -153,7 +153,7 @@ class RequestPermissions:
         """Whether the caller has the API's permission on the cluster, which covers all topics or groups."""
         return self.caller.has(self._rule[CLUSTER], CLUSTER, CLUSTER_NAME)
 
-    def to(self, api: str) -> "RequestPermissions":
+    def to(self, api: str) -> RequestPermissions:
         """Return what the same caller may do with another API."""
         return RequestPermissions(self.caller, RULES[api], self._audit)
 

@@ -11,7 +11,7 @@ Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
@@ -23,8 +23,6 @@ REMEMBERED = 100_000
 """How many of the most recent callers are remembered. A forgotten one is refused once more."""
 REFUSED_CONNECTIONS = 8
 """For how many connections of one caller refusals are remembered. Several processes may use one name at a time."""
-
-Value = TypeVar("Value")
 
 
 class CoordinatorCall(NamedTuple):
@@ -98,7 +96,7 @@ def call_at(
     return CoordinatorCall(caller, coordinator.leader_epoch, connection.id, connection.opened_ms > coordinator.began_ms)
 
 
-def _note(entries: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
+def _note[Value](entries: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
     entries[key] = value
     entries.move_to_end(key)
     if len(entries) > REMEMBERED:

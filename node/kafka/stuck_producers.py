@@ -51,7 +51,7 @@ class _TxnOffsetCommitProgress(NamedTuple):
     has_arrived: Callable[[], bool] | None = None
     """Returns whether the pending offsets have arrived. None if that cannot be determined."""
 
-    def now(self) -> "_TxnOffsetCommitProgress":
+    def now(self) -> _TxnOffsetCommitProgress:
         """Return this progress, updated with what has happened since."""
         return (
             _TxnOffsetCommitProgress(self.pending, self.pending)

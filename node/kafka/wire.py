@@ -11,14 +11,12 @@ each ITEM_TEXT_BYTES of a long string. They are counted before they are made.
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from struct import Struct, error, pack, unpack_from
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from penstock.protocol.varints import read_varint
 
-Message = TypeVar("Message")
-Item = TypeVar("Item")
 Buffer = bytes | memoryview
-Reader = Callable[[memoryview, int], tuple[Item, int]]
+type Reader[Item] = Callable[[memoryview, int], tuple[Item, int]]
 
 _INT16 = Struct(">h")
 _INT32 = Struct(">i")
@@ -57,7 +55,7 @@ class WriteBuffer(bytearray):
         return [*parts, view[begin:]]
 
 
-class MessageCodec(NamedTuple, Generic[Message]):
+class MessageCodec[Message](NamedTuple):
     """The readers and writers of one message, by version."""
 
     message: type[Message]
@@ -339,7 +337,7 @@ def put_ccount(out: bytearray, size: int) -> None:
         put_varint(out, size + 1)
 
 
-def get_items(frame: memoryview, at: int, size: int, read: Reader[Item]) -> tuple[list[Item], int]:
+def get_items[Item](frame: memoryview, at: int, size: int, read: Reader[Item]) -> tuple[list[Item], int]:
     """Read the items of an array. Raises KafkaDecodeError for a null one."""
     if size < 0:
         raise KafkaDecodeError("null, where an array must be")

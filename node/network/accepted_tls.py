@@ -29,7 +29,7 @@ USUAL_HANDSHAKE_BYTES = 4 << 10
 SHUTDOWN_S = 5.0
 """How long a closing connection waits for the client's end."""
 
-_large: set["TlsTransport"] = set()
+_large: set[TlsTransport] = set()
 
 
 class _Buffers(threading.local):

@@ -141,7 +141,7 @@ class NodeBudget:
 
     # ---- the line for logins
 
-    def line_up(self, host: str, size: int = LOGIN.size, *, has_begun: bool = False) -> "asyncio.Future[None] | None":
+    def line_up(self, host: str, size: int = LOGIN.size, *, has_begun: bool = False) -> asyncio.Future[None] | None:
         """Return None if a login can be promised `size` bytes now, or else a future that is done when it can.
 
         `has_begun` is for a connection that has finished its handshake. Cancel the future to leave the line.
@@ -156,7 +156,7 @@ class NodeBudget:
         self._lines.setdefault(key, {})[granted] = size
         return granted
 
-    def _leave_line(self, key: tuple[str, bool], granted: "asyncio.Future[None]") -> None:
+    def _leave_line(self, key: tuple[str, bool], granted: asyncio.Future[None]) -> None:
         del self._lines[key][granted]
         if not self._lines[key]:
             del self._lines[key]
@@ -185,7 +185,7 @@ class NodeBudget:
 
     # ---- the memory of logins
 
-    def count(self, account: "ConnectionAccount", size: int) -> None:
+    def count(self, account: ConnectionAccount, size: int) -> None:
         """Note the memory of a connection that has not authenticated, and abort connections while there is too much.
 
         Those within their promise are the last to go. Of the others, the address that holds the most memory loses a
@@ -196,26 +196,26 @@ class NodeBudget:
             victim = max(self._unauthenticated, key=partial(self._rank, loop_s()))
             self._end(victim, "too many connections have not authenticated")
 
-    def _rank(self, now_s: float, account: "ConnectionAccount") -> tuple[bool, int, float]:
+    def _rank(self, now_s: float, account: ConnectionAccount) -> tuple[bool, int, float]:
         size = self._unauthenticated[account]
         is_beyond = size > account.promised_bytes or now_s >= account.promised_until_s
         return is_beyond, self._by_host[account.host], size * (now_s - account.since_s)
 
-    def _end(self, victim: "ConnectionAccount", why: str) -> None:
+    def _end(self, victim: ConnectionAccount, why: str) -> None:
         self._complaints.say(text := f"{why}; ended one from {victim.host}")
         self.refusals.note(text, loop_s())
         abort = victim.abort
         victim.close()
         abort()
 
-    def forget(self, account: "ConnectionAccount") -> None:
+    def forget(self, account: ConnectionAccount) -> None:
         """Stop counting the memory of a connection."""
         self._set(account, 0)
         del self._unauthenticated[account]
         if not self._by_host[account.host]:
             del self._by_host[account.host]
 
-    def _set(self, account: "ConnectionAccount", size: int) -> None:
+    def _set(self, account: ConnectionAccount, size: int) -> None:
         added = size - self._unauthenticated.get(account, 0)
         self._unauthenticated[account] = size
         self._by_host[account.host] += added
@@ -223,7 +223,7 @@ class NodeBudget:
 
     # ---- quiet connections
 
-    def count_quiet(self, account: "ConnectionAccount") -> None:
+    def count_quiet(self, account: ConnectionAccount) -> None:
         """Note a quiet connection. If there are too many, the address with the most loses its oldest."""
         self._quiet.setdefault(account.host, {})[account] = None
         self.quiet_count += 1
@@ -231,7 +231,7 @@ class NodeBudget:
             most = max(self._quiet.values(), key=len)
             self._end(next(iter(most)), f"more than {self.most_quiet} connections of gRPC have made no call")
 
-    def forget_quiet(self, account: "ConnectionAccount") -> None:
+    def forget_quiet(self, account: ConnectionAccount) -> None:
         """Stop counting a connection as quiet, if it is."""
         if account in (accounts := self._quiet.get(account.host, {})):
             del accounts[account]
@@ -317,7 +317,7 @@ class ConnectionAccount:
 
     # ---- work
 
-    def for_small_reads(self) -> "ConnectionAccount":
+    def for_small_reads(self) -> ConnectionAccount:
         """Return a second account of a user's connection, for the work of its small reads."""
         account = ConnectionAccount(self._budget, None, self.host)
         account._turn = self._budget.small_turn

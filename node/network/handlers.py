@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
-def changed(handler: "Handler", change: Callable[[Any], Any]) -> "Handler":
+def changed(handler: Handler, change: Callable[[Any], Any]) -> Handler:
     """Return a handler of the same kind, whose function is the result of passing the original one to `change`."""
     codec = (handler.request_deserializer, handler.response_serializer)
     if handler.unary_unary:
@@ -23,7 +23,7 @@ def changed(handler: "Handler", change: Callable[[Any], Any]) -> "Handler":
     return grpc.stream_stream_rpc_method_handler(change(handler.stream_stream), *codec)
 
 
-def guarded(handler: "Handler", check: Callable[[Context], Awaitable[None]]) -> "Handler":
+def guarded(handler: Handler, check: Callable[[Context], Awaitable[None]]) -> Handler:
     """Return a handler that serves a call only if `check` does not raise."""
 
     def guard(behavior: Any) -> Any:

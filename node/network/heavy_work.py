@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.node.network.budget import TURN_US
 
@@ -15,8 +15,6 @@ MAX_PASSED = 20
 """After this many rounds with no time left for new requests, new requests go first in one round."""
 SLICE_ITEMS = 500
 """How many items a handler processes per round, if each costs as much as a small request."""
-
-Result = TypeVar("Result")
 
 
 class HeavyWork:
@@ -76,7 +74,7 @@ class HeavyWork:
             await asyncio.sleep(0)
             await self.turn(TURN_US)
 
-    async def gather(self, works: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
+    async def gather[Result](self, works: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
         """Like `asyncio.gather`, but start the tasks in slices. `works` must create its coroutines lazily."""
         tasks: list[asyncio.Task[Result]] = []
         try:

@@ -52,7 +52,7 @@ class HttpMemory:
         self._pages: dict[HttpConnection, bytes] = {}  # the *page* (a body such as the metrics) that each is sending
         self._looked_s = float("-inf")
 
-    def take(self, connection: "HttpConnection", size: int, *, is_due: bool = False) -> bool:
+    def take(self, connection: HttpConnection, size: int, *, is_due: bool = False) -> bool:
         """Change a connection's reservation to `size` if there is room. If not, end the connections that stall.
 
         With `is_due` (a ready response), twice the limit may be used. A connection that is alone may keep any size.
@@ -69,7 +69,7 @@ class HttpMemory:
             return False
         return True
 
-    def share(self, connection: "HttpConnection", page: bytes) -> None:
+    def share(self, connection: HttpConnection, page: bytes) -> None:
         """Count a page that several connections may share. Above the limit, abort those that send the oldest page."""
         if len(page) > FREE_BYTES:
             self._pages[connection] = page
@@ -80,7 +80,7 @@ class HttpMemory:
                     del self._pages[slow]
                     slow.abort()
 
-    def release(self, connection: "HttpConnection") -> None:
+    def release(self, connection: HttpConnection) -> None:
         """Release all memory that a connection holds."""
         self.take(connection, 0)
         self._pages.pop(connection, None)
@@ -133,7 +133,7 @@ _LINE_US = 10  # the estimated work to read one line, in microseconds
 class HttpConnection(asyncio.Protocol, ABC):
     """One HTTP connection, which reads the heads of requests and gives up on slow clients. `run` ends with it."""
 
-    def __init__(self, listener: "HttpListener") -> None:
+    def __init__(self, listener: HttpListener) -> None:
         self._listener = listener
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
         self.is_idle = False
@@ -518,7 +518,7 @@ class HttpPageConnection(HttpConnection):
     def __init__(
         self,
         routes: Routes,
-        listener: "HttpListener",
+        listener: HttpListener,
         certified: Collection[str] = (),
         guards: Mapping[str, PageGuard] | None = None,
     ) -> None:

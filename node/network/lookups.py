@@ -2,17 +2,17 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from penstock.node.process.threads import Work, in_thread
 from penstock.protocol.address import Address
 from penstock.protocol.loop_grpc.dialing import InThread, look_up
 
-Connected = TypeVar("Connected")
 in_lookup_thread: InThread = partial(in_thread, Work.LOOKUP)
 
 
-async def connect_by_name(address: Address, connect_to: Callable[[str, int], Awaitable[Connected]]) -> Connected:
+async def connect_by_name[Connected](
+    address: Address, connect_to: Callable[[str, int], Awaitable[Connected]]
+) -> Connected:
     """Call a function of the event loop with each IP address of a host, until one connects. Raises OSError.
 
     The error is ConnectionRefusedError only if all addresses refuse.

@@ -45,7 +45,7 @@ class Sender(Protocol):
 class _Queued(NamedTuple):
     write: Write
     only_if_led: bool
-    admitted: "asyncio.Future[bool]"
+    admitted: asyncio.Future[bool]
 
 
 class StalledWrites:
@@ -76,7 +76,7 @@ class StalledWrites:
 
     # ---- the calls of senders
 
-    def admit(self, write: Write, *, only_if_led: bool = False) -> "asyncio.Future[bool]":
+    def admit(self, write: Write, *, only_if_led: bool = False) -> asyncio.Future[bool]:
         """Take a new write for at least one partition. Raises OVERLOADED if there is no memory for it.
 
         The future is done when the write may begin: with True if its bytes are charged. With False, none of its

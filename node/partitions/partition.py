@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from time import perf_counter
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from penstock.node.partitions.allowances import Charge, DeadLetterReserve
 from penstock.node.partitions.compaction_bounds import CompactionBounds
@@ -70,7 +70,6 @@ from penstock.storage.producers import DuplicateBatch, ProducerBatch, ProducerSt
 from penstock.v1 import common_pb2
 from penstock.v1.common_pb2 import ACKS_ALL
 
-Found = TypeVar("Found")
 WAITING_APPENDS = 100_000
 """Number of appends to one partition that may wait for an acknowledgement."""
 SEARCH_STEPS = 32
@@ -92,11 +91,11 @@ _PRODUCER_REASONS = {
 class TierPort(Protocol):
     """The part of the TierManager that replicas need."""
 
-    def tier_of(self, partition: "Partition", topic: TopicInfo) -> PartitionTier | None:
+    def tier_of(self, partition: Partition, topic: TopicInfo) -> PartitionTier | None:
         """Return what a replica's `tier` must be with these settings."""
         ...
 
-    async def raise_start(self, partition: "Partition", start: int, timeout_s: float) -> None:
+    async def raise_start(self, partition: Partition, start: int, timeout_s: float) -> None:
         """Raise the tier's start offset in the cluster's metadata, and wait until that has taken effect."""
         ...
 
@@ -358,7 +357,7 @@ class Partition:
         except LogDroppedError:
             raise PenstockError(Reason.NOT_LEADER, f"partition {self.name} was removed from this node") from None
 
-    async def _repaired(self, read: Callable[[], Awaitable[Found]]) -> Found:
+    async def _repaired[Found](self, read: Callable[[], Awaitable[Found]]) -> Found:
         """Read the store. Where that meets a damaged block, wait a moment for its repair, and read again."""
         leader_epoch = self.leader_epoch
         while True:
@@ -523,7 +522,7 @@ class Partition:
             return max(NO_TIMESTAMP if latest_ms is None else latest_ms, self.tier.pointer.max_timestamp_ms)
         return latest_ms
 
-    async def _search(self, search: Callable[[], Iterator[Found]]) -> Found | None:
+    async def _search[Found](self, search: Callable[[], Iterator[Found]]) -> Found | None:
         """Return what the last step yields. A thread takes a few steps at a time, so a cancelled search stops soon."""
         steps, result, leader_epoch = search(), None, self.leader_epoch
         while True:

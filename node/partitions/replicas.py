@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import grpc
 
@@ -62,7 +62,6 @@ from penstock.v1 import common_pb2
 
 LOG = logging.getLogger("penstock.node.partitions.replicas")
 
-Found = TypeVar("Found")
 TICK_MS = 200
 """How often `tick` must be called."""
 CHECKPOINT_TICKS = 25
@@ -590,7 +589,7 @@ class ReplicaManager:
         """Like `read_cold`. Also return the base offsets of the batches that are part of aborted transactions."""
         return await self._read(log, partial(_before_damage, log.read_decided, start, end, max_bytes))
 
-    async def _read(self, log: Log, read: Callable[[], Found]) -> Found:
+    async def _read[Found](self, log: Log, read: Callable[[], Found]) -> Found:
         try:
             return await in_thread(Work.READ, read, key=log.key)
         except DamagedStoreError as error:
@@ -626,7 +625,7 @@ class ReplicaManager:
             await asyncio.sleep(PROBE_PAUSE_MS / 1000)
 
 
-def _before_damage(read: Callable[[int, int, int], Found], start: int, end: int, max_bytes: int) -> Found:
+def _before_damage[Found](read: Callable[[int, int, int], Found], start: int, end: int, max_bytes: int) -> Found:
     """Read a range. If a later batch than the first is damaged, read up to it."""
     try:
         return read(start, end, max_bytes)

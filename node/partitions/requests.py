@@ -2,14 +2,13 @@
 
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from penstock.node.partitions.transactions import PartitionTransaction
 from penstock.protocol.batch import BatchHeader
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import common_pb2
 
-T = TypeVar("T")
 NEVER_MS = 1 << 62
 _THRESHOLD: Final = 0  # its index in an entry of OffsetWaitQueue
 
@@ -102,7 +101,7 @@ class TimestampAndOffset(NamedTuple):
     leader_epoch: int
 
 
-class OffsetWaitQueue(deque[tuple[int, int, int, T]]):
+class OffsetWaitQueue[T](deque[tuple[int, int, int, T]]):
     """A queue of items that wait for an offset to pass, such as appends. Returns them; the caller answers them.
 
     They are kept in a deque instead of one future each, and are taken from the left as the watched offset passes them.

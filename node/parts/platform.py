@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import grpc
 
@@ -41,7 +41,6 @@ from penstock.storage.keys.policy import IndexLimits
 _log = logging.getLogger(__name__)
 
 FATAL_EXIT_CODE = 70
-Result = TypeVar("Result")
 
 
 class StoreWriterInterface(Protocol):
@@ -86,7 +85,7 @@ class HostPlatform:
         """Return a text that is unique."""
         return str(uuid.uuid4())
 
-    async def in_thread(self, work: Callable[[], Result]) -> Result:
+    async def in_thread[Result](self, work: Callable[[], Result]) -> Result:
         """Do what would block the event loop."""
         return await in_thread(Work.STORE_FILES, work)
 

@@ -94,7 +94,7 @@ class TransactionCalls:
     `here` returns the subsystem when one of them is for this node.
     """
 
-    def __init__(self, node_id: int, cluster: ClusterSubsystem, here: Callable[[], "TransactionSubsystem"]) -> None:
+    def __init__(self, node_id: int, cluster: ClusterSubsystem, here: Callable[[], TransactionSubsystem]) -> None:
         self._view, self._forwarder, self._here = cluster.view, cluster.forwarder, here
         self._nodes = MetadataTransactionNodeLookup(node_id, cluster.view)
         self.registrar = TransactionRequestRouter(

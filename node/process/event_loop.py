@@ -14,19 +14,18 @@ import os
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import IO, Any, TypeVarTuple
+from typing import IO, Any
 
 import uvloop
 from grpc._cython import cygrpc  # type: ignore[attr-defined]  # a compiled module without types
 
 MOST_BYTES = 4_096
-_Arguments = TypeVarTuple("_Arguments")
 
 
 class NodeEventLoop(uvloop.Loop):
     """An event loop that drains gRPC's wake-up socket, and closes a pipe only once."""
 
-    def add_reader(self, fd: Any, callback: Callable[[*_Arguments], Any], *args: *_Arguments) -> None:
+    def add_reader[*Arguments](self, fd: Any, callback: Callable[[*Arguments], Any], *args: *Arguments) -> None:
         """Watch a file descriptor. gRPC's wake-up socket is drained first, as the module's docstring explains."""
         if isinstance(fd, socket.socket) and _is_grpc_callback(callback):
             super().add_reader(fd, partial(_read_most, fd, callback))

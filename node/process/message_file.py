@@ -3,16 +3,13 @@
 import zlib
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
 from penstock import _system
 
-M = TypeVar("M", bound=Message)
 
-
-def load_message(path: Path, kind: type[M]) -> M:
+def load_message[M: Message](path: Path, kind: type[M]) -> M:
     """Read the file. One that is missing or damaged gives an empty message."""
     # The file is a CRC-32 of 4 bytes, then the message. The CRC starts from 1, so a file of zeros is not valid.
     with suppress(OSError):

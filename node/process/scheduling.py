@@ -2,11 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 from penstock.protocol.errors import PenstockError
-
-Result = TypeVar("Result")
 
 # ---- periodic steps
 #
@@ -75,7 +72,7 @@ async def take_turn(slots: asyncio.Semaphore) -> None:
 # ---- work that outlives its caller
 
 
-async def shielded(work: Awaitable[Result]) -> Result:
+async def shielded[Result](work: Awaitable[Result]) -> Result:
     """Wait for work that goes on if this wait is cancelled.
 
     A PenstockError is an answer to the caller, so it is dropped if that has left. `asyncio.shield` would log it.
@@ -90,6 +87,6 @@ async def shielded(work: Awaitable[Result]) -> Result:
     return future.result()
 
 
-def _report_bug(future: "asyncio.Future[Result]") -> None:
+def _report_bug[Result](future: asyncio.Future[Result]) -> None:
     if not future.cancelled() and not isinstance(error := future.exception(), PenstockError | None):
         future.get_loop().call_exception_handler({"message": "work failed after its caller left", "exception": error})

@@ -28,7 +28,7 @@ MAX_ANSWER_BYTES = 64 * 1024 * 1024
 class _Pipes:
     """A running process and its pipes."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]") -> None:
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self.process = process
         self._stream = asyncio.StreamReader()
 

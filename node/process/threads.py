@@ -19,11 +19,7 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple
-
-Result = TypeVar("Result")
-Key = TypeVar("Key", bound=Hashable)
-_Arguments = TypeVarTuple("_Arguments")
+from typing import Any, NamedTuple
 
 STALLED_S = 1.0
 """Work that has run for this long no longer counts towards `at_once`: it probably waits, and needs no processor."""
@@ -94,8 +90,8 @@ class PendingWork:
         return self.kind.value.what
 
 
-async def in_thread(
-    kind: Work, function: Callable[[*_Arguments], Result], *arguments: *_Arguments, key: Hashable = None
+async def in_thread[*Arguments, Result](
+    kind: Work, function: Callable[[*Arguments], Result], *arguments: *Arguments, key: Hashable = None
 ) -> Result:
     """Call a function in a thread as soon as its kind has a place, and return or raise what it does.
 
@@ -106,7 +102,9 @@ async def in_thread(
     return result
 
 
-async def in_thread_for_each(kind: Work, calls: Mapping[Key, Callable[[], Result]]) -> dict[Key, Result]:
+async def in_thread_for_each[Key: Hashable, Result](
+    kind: Work, calls: Mapping[Key, Callable[[], Result]]
+) -> dict[Key, Result]:
     """Make several calls in one thread, and return their results by key. Raises what a call raises.
 
     This is for tasks that go through all logs, and must get past one whose reads hang. A call that hangs has no result.
@@ -130,8 +128,8 @@ async def in_thread_for_each(kind: Work, calls: Mapping[Key, Callable[[], Result
         left = {key: call for key, call in left.items() if key != in_hand[0]}
 
 
-def _call_each(
-    job: "_Job", calls: Mapping[Key, Callable[[], Result]], results: dict[Key, Result], now_s: Callable[[], float]
+def _call_each[Key: Hashable, Result](
+    job: _Job, calls: Mapping[Key, Callable[[], Result]], results: dict[Key, Result], now_s: Callable[[], float]
 ) -> None:
     """Runs in a thread, until the caller has left."""
     for key, call in calls.items():
@@ -142,12 +140,12 @@ def _call_each(
     job.in_hand = None
 
 
-def _pool_of(loop: asyncio.AbstractEventLoop, kind: Work) -> "_Pool":
+def _pool_of(loop: asyncio.AbstractEventLoop, kind: Work) -> _Pool:
     pools = _pools.setdefault(loop, {})
     return pools.get(kind) or pools.setdefault(kind, _Pool(kind))
 
 
-async def wait_for_exit(process: "subprocess.Popen[bytes]") -> None:
+async def wait_for_exit(process: subprocess.Popen[bytes]) -> None:
     """Wait for a child that was killed, for PATIENCE_S at most: one that hangs on a disk may not end even then."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(PATIENCE_S):
@@ -314,7 +312,7 @@ class _Pool:
         self._running[job] = loop.time()
         ended.add_done_callback(partial(self._on_end, job))
 
-    def _on_end(self, job: _Job, ended: "asyncio.Future[Any]") -> None:
+    def _on_end(self, job: _Job, ended: asyncio.Future[Any]) -> None:
         error = ended.exception()
         if job.outcome is not None and not job.outcome.cancelled():
             if error is None:

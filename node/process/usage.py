@@ -54,7 +54,7 @@ class StoreUsage:
     """Size of the store's files on disk."""
     free_bytes: int
     """Free space on the store's file system."""
-    state: "common_pb2.StoreState.ValueType"
+    state: common_pb2.StoreState.ValueType
     retention_paused: bool
     """Whether retention by time is paused, because the node's clock may be wrong (rule 30 of
     docs/internals/replication-rules.md)."""

@@ -160,7 +160,7 @@ class LeaderOffsetFetcher:
         self,
         queries: Sequence[pb.OffsetQuery],
         timeout_s: float,
-        isolation: "common_pb2.Isolation.ValueType" = UNCOMMITTED,
+        isolation: common_pb2.Isolation.ValueType = UNCOMMITTED,
     ) -> list[OffsetOrError]:
         """Return one answer for each query, in order. Retriable errors are retried until the timeout."""
         deadline = loop_s() + timeout_s
@@ -183,7 +183,7 @@ class LeaderOffsetFetcher:
         self,
         queries: Sequence[pb.OffsetQuery],
         timeout_s: float,
-        isolation: "common_pb2.Isolation.ValueType" = UNCOMMITTED,
+        isolation: common_pb2.Isolation.ValueType = UNCOMMITTED,
     ) -> list[OffsetOrError]:
         """Do the same as `find`, with one attempt for each query."""
         answers: list[OffsetOrError] = [PenstockError(Reason.LEADER_NOT_AVAILABLE, "not asked")] * len(queries)
@@ -213,7 +213,7 @@ class LeaderOffsetFetcher:
         return leader_of(*self._locator.known(query.topic_id, query.partition), lambda: self._locator.image)
 
     async def _ask_node(
-        self, node_id: int, queries: list[pb.OffsetQuery], timeout_s: float, isolation: "common_pb2.Isolation.ValueType"
+        self, node_id: int, queries: list[pb.OffsetQuery], timeout_s: float, isolation: common_pb2.Isolation.ValueType
     ) -> Sequence[OffsetOrError]:
         request = pb.ListOffsetsRequest(queries=queries, isolation=isolation)
         try:

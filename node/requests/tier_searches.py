@@ -7,7 +7,6 @@ client asks again only for the others.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -21,8 +20,6 @@ ANSWER_SHARE = 0.8
 DEFAULT_TIMEOUT_S = 25.0
 """The time for the searches of a request that names no timeout. Kafka's clients wait for 30 s."""
 
-Found = TypeVar("Found")
-
 
 class TierSearches:
     """The runner of searches.
@@ -34,7 +31,7 @@ class TierSearches:
     def __init__(self) -> None:
         self._late: set[asyncio.Task[None]] = set()
 
-    async def run(
+    async def run[Found](
         self, searches: Sequence[Callable[[], Awaitable[Found]]], timeout_s: float
     ) -> list[Found | PenstockError]:
         """Return the result or the error of each search. It is LEADER_NOT_AVAILABLE for those that are late."""

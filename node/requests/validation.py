@@ -186,7 +186,7 @@ def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_s
 
 
 def admit_kafka(
-    batch: "bytes | bytearray | memoryview",
+    batch: bytes | bytearray | memoryview,
     topic: TopicInfo,
     now_ms: int,
     schemas: Schemas = no_schemas,
@@ -226,13 +226,13 @@ def admit_kafka(
     return _timed(topic, header, payload, largest_ms, now_ms)
 
 
-def is_quick_to_admit(batch: "bytes | bytearray | memoryview") -> bool:
+def is_quick_to_admit(batch: bytes | bytearray | memoryview) -> bool:
     """Whether `admit_kafka` may be tried on the event loop, with `in_loop`."""
     return len(batch) <= RECORDS_IN_LOOP_BYTES or (len(batch) <= UNPACKED_IN_LOOP_BYTES and not is_compressed(batch))
 
 
 def admit_unread_kafka(
-    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int, believes: Callable[[int], bool]
+    batch: bytes | bytearray | memoryview, topic: TopicInfo, now_ms: int, believes: Callable[[int], bool]
 ) -> tuple[BatchHeader, bytes] | None:
     """Do as `admit_kafka` for a compressed batch, quickly at any size. None: call that instead.
 
@@ -257,7 +257,7 @@ def _has_doubtful_times(topic: TopicInfo, header: BatchHeader, now_ms: int) -> b
     return not is_possible or config.timestamp_before_max_ms is not None
 
 
-def _parsed_kafka(batch: "bytes | bytearray | memoryview", topic: TopicInfo) -> tuple[BatchHeader, bytes]:
+def _parsed_kafka(batch: bytes | bytearray | memoryview, topic: TopicInfo) -> tuple[BatchHeader, bytes]:
     refuse_producers(topic)
     check_size(topic, len(batch))
     try:

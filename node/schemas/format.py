@@ -43,7 +43,7 @@ class ParsedSchema:
     """Why the schema may not be registered as a new one, though it can be parsed and compared. Empty if it may.
 
     Such a schema may still be imported: other registries were less strict, and records were written with it."""
-    former: "ParsedSchema | None" = None
+    former: ParsedSchema | None = None
     """How Penstock before 0.15 parsed this text, if differently. A subject that has that form keeps its id."""
 
 

@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from penstock.internal.v1 import controller_pb2, schemas_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
@@ -70,8 +70,6 @@ _REFUSALS = {
     metadata.REFUSAL_INVALID: RegistryErrorKind.ID_TAKEN,
     metadata.REFUSAL_MALFORMED: RegistryErrorKind.INVALID_SCHEMA,
 }
-
-Answer = TypeVar("Answer")
 
 
 class SchemaControllerClient(Protocol):
@@ -169,7 +167,7 @@ class SchemaRegistrar:
             raise PenstockError(Reason.NOT_SERVING, "this node is starting, and its metadata may be outdated")
         return self._view.image
 
-    async def read(self, answer: Callable[[SchemaRegistryImage], Answer]) -> Answer:
+    async def read[Answer](self, answer: Callable[[SchemaRegistryImage], Answer]) -> Answer:
         """Call `answer` with the registry. If it misses something, catch up with the metadata and call it again."""
         try:
             return answer(self.registry)
@@ -185,7 +183,7 @@ class SchemaRegistrar:
             self._next = asyncio.get_running_loop().create_task(self._run_barrier(self._catching_up))
         await shielded(self._next)
 
-    async def _run_barrier(self, running: "asyncio.Task[None] | None") -> None:
+    async def _run_barrier(self, running: asyncio.Task[None] | None) -> None:
         if running is not None:
             await asyncio.wait({running})
         self._catching_up, self._next = self._next, None

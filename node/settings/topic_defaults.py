@@ -40,7 +40,7 @@ class TopicDefaults:
     max_batch_bytes: int = 0
 
     @classmethod
-    def of(cls, table: Mapping[str, int], problem: Callable[[str, str], Exception]) -> "TopicDefaults":
+    def of(cls, table: Mapping[str, int], problem: Callable[[str, str], Exception]) -> TopicDefaults:
         """Check the ranges of a table with known keys. `problem` makes the error from a key and a text."""
         for key, value in table.items():
             least, most = _RANGES[key]

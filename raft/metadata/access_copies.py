@@ -19,7 +19,7 @@ _ACL_FIELDS = ("resource_type", "resource_name", "prefixed", "principal", "host"
 class AccessItem(NamedTuple):
     """A user, one of its tokens, passwords or roles, or an ACL."""
 
-    kind: "pb.AccessKind.ValueType"
+    kind: pb.AccessKind.ValueType
     user: str = ""
     name: str = ""
     """A token's id, a role's name, or a password's fingerprint, which is never shown."""

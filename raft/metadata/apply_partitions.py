@@ -9,7 +9,6 @@ The numbered rules are those of docs/internals/replication-rules.md.
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.topology import ClusterTopology
@@ -20,10 +19,8 @@ from penstock.raft.metadata.image import NO_LEADER, NodeInfo, PartitionInfo, Top
 from penstock.raft.metadata.isr import is_exhausted, is_live, led_by, with_isr
 from penstock.raft.metadata.topic_rules import RULES_LEVEL, fewest_replicas, replication_factor, with_replication_factor
 
-Change = TypeVar("Change", pb.IsrChange, pb.Election, pb.ReplicasChange, pb.Reassignment, pb.ReassignmentCompletion)
 
-
-def each(
+def each[Change: (pb.IsrChange, pb.Election, pb.ReplicasChange, pb.Reassignment, pb.ReassignmentCompletion)](
     draft: MetadataImageBuilder,
     changes: Iterable[Change],
     alter: Callable[[MetadataImageBuilder, Change], PartitionInfo],

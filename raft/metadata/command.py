@@ -247,7 +247,7 @@ def decode_result(data: bytes) -> pb.MetadataResult:
 class CommandRefused(Exception):  # noqa: N818  an outcome, not a fault
     """The refusal of a command, or of one change in it. It has no effect; the state machine makes it a result."""
 
-    def __init__(self, refusal: "pb.Refusal.ValueType", detail: str) -> None:
+    def __init__(self, refusal: pb.Refusal.ValueType, detail: str) -> None:
         super().__init__(detail)
         self.refusal = refusal
         self.detail = detail

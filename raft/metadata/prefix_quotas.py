@@ -1,7 +1,7 @@
 """The quotas of prefixes in the metadata image, and their stored form. Pure. The values are frozen."""
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 
@@ -17,7 +17,7 @@ class PrefixQuotaInfo(NamedTuple):
     """What a mirror has copied it from. Empty if it was set or changed in this cluster: then no mirror changes it."""
 
 
-PrefixQuotaTable: TypeAlias = Mapping[str, PrefixQuotaInfo]
+type PrefixQuotaTable = Mapping[str, PrefixQuotaInfo]
 """By prefix. No prefix begins with another one."""
 
 

@@ -5,7 +5,7 @@ This module does not know the kinds of quotas or their meaning.
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 
@@ -21,9 +21,9 @@ class QuotaEntity(NamedTuple):
     ip: str | None = None
 
 
-Limits: TypeAlias = Mapping[str, float]
+type Limits = Mapping[str, float]
 """The limits by name, such as `producer_byte_rate`. Never empty."""
-QuotaTable: TypeAlias = Mapping[QuotaEntity, Limits]
+type QuotaTable = Mapping[QuotaEntity, Limits]
 
 
 def order_of(entity: QuotaEntity) -> tuple[tuple[bool, str], ...]:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from hashlib import sha256
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import compress
@@ -28,7 +28,6 @@ ACLS_IN_COMMAND = 200
 """The number of ACLs in one command. Their names have at most 1,000 characters, so they fit."""
 RESERVED = "__reserved"
 """A subject that exists only for a moment, so that the id of a schema that was deleted for good is not used again."""
-T = TypeVar("T")
 
 
 class FilteredRestoreCommand(NamedTuple):
@@ -59,7 +58,7 @@ def commands_of(image: MetadataImage) -> Iterator[pb.MetadataCommand]:
         yield pb.MetadataCommand(alter_users=pb.AlterUsers(changes=[_user_change(user)]))
 
 
-def _portions(items: Iterable[T], size: int) -> Iterator[list[T]]:
+def _portions[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     left = iter(items)
     while portion := list(islice(left, size)):
         yield portion

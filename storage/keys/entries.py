@@ -150,7 +150,7 @@ class KeyEntries:
         """Return False only if murmur2 gives every key this partition, among so many."""
         return partitions > 1 and not self._partition_counts() <= {NO_KEYS, partitions}
 
-    def search(self, span: range, limit: int, *, newest_first: bool) -> "KeySearch":
+    def search(self, span: range, limit: int, *, newest_first: bool) -> KeySearch:
         """Return a search of the entries as they are now. It stays valid as long as their files exist."""
         low, high = span.start, span.stop
         parts: list[IndexPart] = [

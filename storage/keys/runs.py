@@ -64,7 +64,7 @@ class Coverage(NamedTuple):
     is_dense: bool = True
     """Whether every offset had a record or a marker. If so, no replica has a record here that this one had not."""
 
-    def joined(self, later: "Coverage") -> "Coverage":
+    def joined(self, later: Coverage) -> Coverage:
         """Return the coverage of this part and the one that follows it."""
         counts = {self.partitions, later.partitions} - {NO_KEYS} or {NO_KEYS}
         partitions = counts.pop() if len(counts) == 1 else STRAYS
@@ -82,7 +82,7 @@ class LogVersion(NamedTuple):
     tombstones_below: int
     """This and `cleaned_offset` are those of `LogState`. Otherwise they fall only if the store goes back in time."""
 
-    def follows(self, earlier: "LogVersion") -> bool:
+    def follows(self, earlier: LogVersion) -> bool:
         """Return whether the log has at most lost records since it had the earlier version."""
         is_same_log = (self.data, self.cuts) == (earlier.data, earlier.cuts)
         is_cleaned = self.cleaned_offset >= earlier.cleaned_offset
@@ -129,7 +129,7 @@ class RunFiles:
         owner = self._store_id + str(key).encode()
         return fields + checksum(owner + fields, 0)
 
-    def open(self, key: PartitionKey, name: str, size_bytes: int) -> "Run":
+    def open(self, key: PartitionKey, name: str, size_bytes: int) -> Run:
         """Read the head of a file. Raises DamagedRunError, also for another format, and OSError."""
         self.folder.reopen(key, name)
         data = self.read(key, name, max(0, size_bytes - _HEAD_BYTES), _HEAD_BYTES)

@@ -67,7 +67,7 @@ class Caller:
             return error.reason
         return None
 
-    def user(self, name: str, **fields: Any) -> "Caller":
+    def user(self, name: str, **fields: Any) -> Caller:
         """Create a user with a token."""
         self.call(self.access.AlterUser, pb.AlterUserRequest(name=name, **fields))
         made = self.call(self.access.CreateToken, pb.CreateTokenRequest(user=name))

@@ -71,7 +71,7 @@ def _nothing_is_the_latest(self: OffsetMapBuilder, keys: list[bytes]) -> list[in
     return [offset + (offset >= 0) for offset in _latest(self, keys)]
 
 
-def _tombstones_replace_nothing(batch: LogBatch) -> tuple[list[bytes], "range | list[int]"]:
+def _tombstones_replace_nothing(batch: LogBatch) -> tuple[list[bytes], range | list[int]]:
     contents = compaction.contents_of(batch) if batch.header.record_count else None
     if contents is None:
         return _keys_of(batch)

@@ -77,7 +77,7 @@ class Client:
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def to(cls, address: str) -> "AsyncIterator[Client]":
+    async def to(cls, address: str) -> AsyncIterator[Client]:
         host, _, port = address.rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         try:

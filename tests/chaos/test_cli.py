@@ -34,7 +34,7 @@ def proxies() -> None:
         pytest.skip(str(error))
 
 
-def chaos(*arguments: str, cwd: Path) -> "subprocess.CompletedProcess[str]":
+def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     command = [*program("penstock.chaos"), *arguments]
     return subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
 

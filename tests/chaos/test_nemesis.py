@@ -119,11 +119,11 @@ def stage(tmp_path: Path) -> Iterator[Stage]:
 
 
 @pytest.fixture
-async def started() -> AsyncIterator[Callable[[Nemesis], "asyncio.Task[None]"]]:
+async def started() -> AsyncIterator[Callable[[Nemesis], asyncio.Task[None]]]:
     """Run nemeses beside the test; none is left behind."""
     tasks: list[asyncio.Task[None]] = []
 
-    def start(nemesis: Nemesis) -> "asyncio.Task[None]":
+    def start(nemesis: Nemesis) -> asyncio.Task[None]:
         tasks.append(asyncio.create_task(nemesis.run()))
         return tasks[-1]
 

@@ -162,7 +162,7 @@ def test_certificates_are_shown(folder: Path, capsys: Output) -> None:
 def test_the_library_is_needed_only_to_make_certificates(tmp_path: Path) -> None:
     code = "import sys; sys.modules['cryptography'] = None; from penstock.cli import main; main()"
 
-    def penstock(*arguments: str) -> "subprocess.CompletedProcess[str]":
+    def penstock(*arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True, check=False)
 
     assert penstock("topic", "--help").returncode == 0

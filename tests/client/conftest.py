@@ -6,7 +6,7 @@ import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -14,9 +14,6 @@ from penstock.client import Admin, Consumer, Producer
 from penstock.client.clock import SystemClock
 from tests import grpcio
 from tests.client.reference_server import Cluster, reference_cluster
-
-T = TypeVar("T")
-C = TypeVar("C", Admin, Consumer, Producer)
 
 
 def _is_no_lost_race(line: logging.LogRecord) -> bool:
@@ -35,7 +32,7 @@ async def cluster() -> AsyncIterator[Cluster]:
         yield made
 
 
-def is_ours(task: "asyncio.Task[object]") -> bool:
+def is_ours(task: asyncio.Task[object]) -> bool:
     """Whether it runs in the client, not in the reference cluster or gRPC."""
     code = getattr(task.get_coro(), "cr_code", None)
     return code is not None and "/client/" in code.co_filename and "/tests/" not in code.co_filename
@@ -59,7 +56,7 @@ HOUR_MS = 3_600_000
 
 
 @asynccontextmanager
-async def with_clock(client: C) -> AsyncIterator[tuple[C, SkippingClock]]:
+async def with_clock[C: (Admin, Consumer, Producer)](client: C) -> AsyncIterator[tuple[C, SkippingClock]]:
     """Open a client with a clock that the test controls."""
     clock = SkippingClock()
     client._dependencies = replace(client._dependencies, clock=clock)
@@ -76,7 +73,7 @@ class ServedCluster:
         self._ready = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()))
 
-    def __enter__(self) -> "ServedCluster":
+    def __enter__(self) -> ServedCluster:
         self._thread.start()
         self._ready.wait()
         return self
@@ -85,7 +82,7 @@ class ServedCluster:
         self.loop.call_soon_threadsafe(self._stop.set)
         self._thread.join()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run this on the cluster's event loop."""
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 

@@ -58,5 +58,5 @@ class ProducerStates:
         state.last_sequence = header.last_sequence
         state.batches.append((header.base_sequence, header.last_sequence, base_offset))
 
-    def copy(self) -> "ProducerStates":
+    def copy(self) -> ProducerStates:
         return deepcopy(self)

@@ -27,9 +27,7 @@ class Groups:
     unreachable: set[tuple[str, int]] = field(default_factory=set)
     """Partitions whose leader does not tell the coordinator its end."""
 
-    def create(
-        self, group_id: str, state: "pb.GroupState.ValueType" = pb.GROUP_STATE_EMPTY
-    ) -> pb.DescribeGroupResponse:
+    def create(self, group_id: str, state: pb.GroupState.ValueType = pb.GROUP_STATE_EMPTY) -> pb.DescribeGroupResponse:
         group = self.described[group_id] = pb.DescribeGroupResponse()
         group.group.group_id, group.group.state, group.group.coordinator = group_id, state, 1
         return group

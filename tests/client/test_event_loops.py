@@ -115,7 +115,7 @@ def test_a_batch_that_was_not_answered_when_the_loop_ended_is_not_written_twice(
 ) -> None:
     served.cluster.create("orders")
 
-    async def main() -> "asyncio.Future[Any]":
+    async def main() -> asyncio.Future[Any]:
         producer = Producer(served.cluster.bootstrap())
         await producer.open()
         served.cluster.hold_answers = True
@@ -138,7 +138,7 @@ def test_a_task_may_still_send_while_the_loop_ends(served: ServedCluster) -> Non
             await producer.send_and_wait("orders", b"1")
             await producer.send("orders", b"2")
 
-    async def main() -> "asyncio.Task[None]":
+    async def main() -> asyncio.Task[None]:
         producer = Producer(served.cluster.bootstrap(), linger_ms=60_000)
         await producer.open()
         task = asyncio.create_task(work(producer))

@@ -52,7 +52,7 @@ both.delay()
 class Host:
     """A server's process."""
 
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     port: int
     log: Path
 

@@ -4,7 +4,6 @@ A process for each file costs a second or two. In return nothing is shared betwe
 of forks, and the first file begins before the others are imported. No process outlives the file that started it.
 """
 
-import os
 import shutil
 import signal
 import subprocess

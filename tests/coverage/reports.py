@@ -14,8 +14,8 @@ from typing import Any
 import coverage
 
 from tests.coverage import ROOT, probe
-from tests.coverage.records import Arcs, Record
 from tests.coverage.files import module_name
+from tests.coverage.records import Arcs, Record
 
 SIMULATION = re.compile(r"^tests/simulation/|world\.py$|/replication/test_moving\.py$")
 """The test files that run simulations. Some worlds stand beside the tests of their core."""

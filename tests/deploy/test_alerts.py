@@ -139,7 +139,7 @@ def latencies(count: int, seconds: float) -> Page:
     return counted(counters, "penstock_produce_latency")
 
 
-def mirrored(status: "mirror.MirrorStatus") -> Page:
+def mirrored(status: mirror.MirrorStatus) -> Page:
     return page_of(families.mirror_metrics([mirror.MirroredTopic(name="orders", status=status, behind_ms=301_000)]))
 
 

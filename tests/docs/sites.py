@@ -75,7 +75,7 @@ def filled(step: Step, values: dict[str, str]) -> Step:
 class Site(Machines):
     """A site whose terminal is in the folder `name`, and whose node has that name too."""
 
-    def __init__(self, home: Path, name: str, sites: dict[str, "Site"], stack: contextlib.ExitStack) -> None:
+    def __init__(self, home: Path, name: str, sites: dict[str, Site], stack: contextlib.ExitStack) -> None:
         """Add it to `sites`, which has those that the blocks may name."""
         self.name, self._sites = name, sites
         super().__init__(home / name, stack)

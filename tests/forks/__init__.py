@@ -27,7 +27,7 @@ _running: list[TextIOWrapper] = []
 
 
 @functools.cache
-def _server() -> "subprocess.Popen[str]":
+def _server() -> subprocess.Popen[str]:
     command = [sys.executable, "-P", str(HERE / "server.py")]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True)
 

@@ -9,7 +9,6 @@ import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 import grpc.aio
 
@@ -17,7 +16,6 @@ from penstock.internal.v1 import raft_pb2_grpc
 from penstock.raft.cluster import AppliedRaftEntry, OutcomeUnknown, RaftConfig, RaftNode, SubmitRefused
 from penstock.raft.journal import RaftJournal
 
-T = TypeVar("T")
 WAIT_S = 60.0
 RETRY_S = 0.01
 
@@ -97,7 +95,7 @@ class Members:
         self.members = {node_id: Member(node_id, root, **self.config) for node_id in range(1, count + 1)}
         self.attempts: Counter[bytes] = Counter()
 
-    async def __aenter__(self) -> "Members":
+    async def __aenter__(self) -> Members:
         for member in self.members.values():
             member.format()
             await member.bind()
@@ -156,7 +154,7 @@ class Members:
                     await asyncio.sleep(RETRY_S)
 
 
-async def settled(work: Callable[[], Awaitable[T]]) -> T:
+async def settled[T](work: Callable[[], Awaitable[T]]) -> T:
     """Do what may be repeated without harm until no change of leadership comes in between."""
     async with asyncio.timeout(WAIT_S):
         while True:

@@ -65,7 +65,7 @@ class Application:
             self.moved.notify_all()
 
 
-async def obey(application: Application, writing: "list[asyncio.Task[None]]") -> None:
+async def obey(application: Application, writing: list[asyncio.Task[None]]) -> None:
     """Answer the lines of standard input."""
     while (word := (await asyncio.to_thread(sys.stdin.readline)).strip()) in {"more", "hurry"}:
         application.hurries.set()

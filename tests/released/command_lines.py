@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from enum import EnumMeta
 from importlib import import_module
-from typing import Any, TypeAlias
+from typing import Any
 
 import typer
 
-Commands: TypeAlias = dict[str, dict[str, str]]
+type Commands = dict[str, dict[str, str]]
 """Command, then option or argument (by its place), then what it takes."""
 
 PROGRAMS = {

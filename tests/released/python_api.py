@@ -16,9 +16,9 @@ from importlib.machinery import ExtensionFileLoader
 from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
-from typing import Any, TypeAlias
+from typing import Any
 
-Api: TypeAlias = dict[str, dict[str, str]]
+type Api = dict[str, dict[str, str]]
 """Module, then name (of a member: Class.member), then what it is."""
 
 PUBLIC = ("penstock.client", "penstock.client.blocking", "penstock.testing")

@@ -2,7 +2,7 @@
 
 import queue
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from google.protobuf.message_factory import GetMessageClass
@@ -10,7 +10,6 @@ from google.protobuf.message_factory import GetMessageClass
 from tests.released.messages import pool_of
 from tests.released.releases import read_messages
 
-T = TypeVar("T")
 TIMEOUT_S = 30
 
 
@@ -81,7 +80,7 @@ class StubProgram:
             answers.cancel()
 
 
-def _again_while_unavailable(act: Callable[[], T]) -> T:
+def _again_while_unavailable[T](act: Callable[[], T]) -> T:
     while True:
         try:
             return act()

@@ -28,7 +28,7 @@ TOY = "tests.simulation.runner.toy"
 MUTANTS = "tests.simulation.runner.toy_mutants"
 
 
-def runner(*arguments: object, once: Path | None = None, hash_seed: str = "0") -> "subprocess.CompletedProcess[str]":
+def runner(*arguments: object, once: Path | None = None, hash_seed: str = "0") -> subprocess.CompletedProcess[str]:
     """Run the runner; its output ends only when no process of it is left."""
     command = [sys.executable, "-m", "tests.simulation.runner", *(str(argument) for argument in arguments)]
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}
@@ -38,9 +38,7 @@ def runner(*arguments: object, once: Path | None = None, hash_seed: str = "0") -
     return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=280)
 
 
-def simulate(
-    path: Path, seeds: str, *more: object, jobs: int = 2, **options: Any
-) -> "subprocess.CompletedProcess[str]":
+def simulate(path: Path, seeds: str, *more: object, jobs: int = 2, **options: Any) -> subprocess.CompletedProcess[str]:
     where = ("--world", TOY, "--seeds", seeds, "--results", path / "results.jsonl", "--jobs", jobs)
     return runner("simulate", *where, *more, **options)
 
@@ -267,7 +265,7 @@ def test_each_commit_has_seeds_of_its_own() -> None:
 # --- fresh worlds -----------------------------------------------------------------------------------------------------
 
 
-def run_fresh(seeds: str, path: Path, *more: object, world: str = TOY) -> "subprocess.CompletedProcess[str]":
+def run_fresh(seeds: str, path: Path, *more: object, world: str = TOY) -> subprocess.CompletedProcess[str]:
     return runner("fresh", "--world", world, "--seeds", seeds, "--jobs", 1, "--found", path, *more)
 
 

@@ -54,7 +54,7 @@ class ModelLog:
     rewritten_end: int = 0
     given_from: int = 0  # a replica that was filled does not know of transactional batches below
 
-    def copy(self) -> "ModelLog":
+    def copy(self) -> ModelLog:
         return replace(self, history=list(self.history), known=dict(self.known))
 
     @property
@@ -183,7 +183,7 @@ class ModelLog:
                     return offset, timestamp
         return None
 
-    def records(self) -> dict[int, "ModelRecord"]:
+    def records(self) -> dict[int, ModelRecord]:
         """All that can be read when no transaction is open, by offset."""
         found = {}
         for batch in self.readable(committed=True):

@@ -43,7 +43,7 @@ class Trace:
     end: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
-    def load(cls, path: Path) -> "Trace":
+    def load(cls, path: Path) -> Trace:
         return cls(**json.loads(path.read_text()))
 
     def save(self, path: Path) -> None:

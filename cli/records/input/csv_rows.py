@@ -290,7 +290,7 @@ def entries(
 
 
 def _given_head(
-    lines: "_CsvLineIterator", columns: ColumnMapping, separator: str | None, progress: InputProgress, skip_lines: int
+    lines: _CsvLineIterator, columns: ColumnMapping, separator: str | None, progress: InputProgress, skip_lines: int
 ) -> CsvHeader | None:
     """Build the header for a file without one. The first row shows the separator, and is then read again as data."""
     rest, sep_lines, separator = _after_sep_line(iter(lines), separator)
@@ -320,7 +320,7 @@ def _like_data(names: Sequence[str]) -> str:
 
 
 def _rows(
-    lines: "_CsvLineIterator", head: CsvHeader, converter: "_CsvRowConverter", progress: InputProgress, from_line: int
+    lines: _CsvLineIterator, head: CsvHeader, converter: _CsvRowConverter, progress: InputProgress, from_line: int
 ) -> Iterator[InputRecord | None]:
     header_lines, quoting = head.lines, converter.columns.quoting
     quote = None if quoting is False else '"'

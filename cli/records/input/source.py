@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import chain
 from pathlib import Path
-from typing import TypeVar
 
 from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.cli.records.input import by_line, csv_rows, json_objects
@@ -31,10 +30,8 @@ from penstock.client.text.lines import LineParser
 CHUNKS_AHEAD = 4
 """How many chunks of input are read ahead of the producer."""
 
-T = TypeVar("T")
 
-
-async def ahead(items: Iterator[T]) -> AsyncIterator[T]:
+async def ahead[T](items: Iterator[T]) -> AsyncIterator[T]:
     """Read ahead in a daemon thread, so that the program does not wait at exit for more input from a terminal."""
     loop = asyncio.get_running_loop()
     ready: asyncio.Queue[tuple[T | None, Exception | None]] = asyncio.Queue()

@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import TypeAlias
 
 from penstock.client.errors import BufferFullError
 from penstock.client.producer.transaction_outcomes import ProducerIdAndEpoch
@@ -22,8 +21,8 @@ from penstock.protocol.reasons import Reason
 
 MAX_WAITING = 10_000
 """When this many commits wait for the current request, `check_room` refuses more."""
-Offsets: TypeAlias = Mapping[TopicPartition, CommitPoint]
-OnSettled: TypeAlias = Callable[[dict[TopicPartition, PenstockError]], None]
+type Offsets = Mapping[TopicPartition, CommitPoint]
+type OnSettled = Callable[[dict[TopicPartition, PenstockError]], None]
 """A callback that is called with the partitions that failed, and their errors."""
 
 

@@ -19,7 +19,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.client.consumer.group.options import ASSIGNORS, GroupConfig, TopicSubscription
 from penstock.client.errors import RefusedError, denied_topic, is_retriable, is_unknown, make_error
@@ -29,7 +29,7 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.tombstones import ReadingStart
 from penstock.v1 import group_service_pb2 as pb
 
-Key: TypeAlias = tuple[bytes, int]
+type Key = tuple[bytes, int]
 """A partition's key: the topic id and the partition's index."""
 HEARTBEATS_PER_TIMEOUT = 3
 """The minimum number of heartbeats in a session timeout, and in a rebalance timeout."""

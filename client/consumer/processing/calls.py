@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from penstock.client.consumer.callables import check_has_run, is_new_coroutine
 from penstock.client.consumer.processing.daemon_pool import DaemonThreadPool
@@ -18,8 +18,8 @@ from penstock.client.consumer.processing.options import Handler, Parse
 from penstock.client.errors import UndecodableRecordError
 from penstock.client.records import Record
 
-Span: TypeAlias = AbstractContextManager[None]
-_plain_call: contextvars.ContextVar["_PlainCall | None"] = contextvars.ContextVar("inside", default=None)
+type Span = AbstractContextManager[None]
+_plain_call: contextvars.ContextVar[_PlainCall | None] = contextvars.ContextVar("inside", default=None)
 """The call of a plain handler. Set there, and in what the event loop runs for it."""
 
 
@@ -45,7 +45,7 @@ class _PlainCall:
     """The mark of one call of a plain handler. It lives as long as the call, or a copy of the call's context."""
 
     __slots__ = ("__weakref__", "invoker")
-    invoker: "HandlerInvoker"
+    invoker: HandlerInvoker
 
 
 def is_asynchronous(handler: Handler) -> bool:

@@ -39,7 +39,7 @@ class InFlightRecord:
     due_ms = 0
     """It is not handled before this time."""
 
-    def __init__(self, record: Record, progress: "CommitPositionTracker", lane: Hashable) -> None:
+    def __init__(self, record: Record, progress: CommitPositionTracker, lane: Hashable) -> None:
         self.record = record
         self.progress = progress
         self.lane: Hashable = self if lane is None else lane

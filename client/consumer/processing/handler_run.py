@@ -32,7 +32,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import Context, copy_context
 from enum import Enum, IntEnum, auto
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from penstock.client import contexts
 from penstock.client.consumer.callables import NeverRunError, may_be_work, no_thread
@@ -101,7 +101,7 @@ class Attempt:
 
     __slots__ = ("call", "cause", "context", "ended_ms", "outcome", "record", "span", "task", "thread")
 
-    def __init__(self, record: Record, task: "asyncio.Task[None]", input: object) -> None:  # noqa: A002 - the field's word
+    def __init__(self, record: Record, task: asyncio.Task[None], input: object) -> None:  # noqa: A002 - the field's word
         """`input` is what the run knows the record as."""
         self.record = record
         self.task = task
@@ -134,22 +134,19 @@ class Attempt:
             span.__exit__(type(error), error, error.__traceback__)
 
 
-A = TypeVar("A", bound=Attempt)
-
-
-class _Worker(Generic[A]):
+class _Worker[A: Attempt]:
     """One of the run's `concurrency` slots."""
 
     __slots__ = ("attempt", "context", "task")
 
-    def __init__(self, task: "asyncio.Task[None]", context: Context) -> None:
+    def __init__(self, task: asyncio.Task[None], context: Context) -> None:
         self.task = task
         self.context = context
         """The context of its attempts, or the one of which each gets a copy."""
         self.attempt: A | None = None
 
 
-class HandlerRun(ABC, Generic[A]):
+class HandlerRun[A: Attempt](ABC):
     """One run of process(), on one event loop."""
 
     def __init__(
@@ -158,7 +155,7 @@ class HandlerRun(ABC, Generic[A]):
         calls: HandlerInvoker,
         now_ms: Callable[[], int],
         turn_ms: int,
-        lock: "threading.RLock | None" = None,
+        lock: threading.RLock | None = None,
     ) -> None:
         """`turn_ms` is how long handlers that never wait may run one after the other before other tasks get a turn.
 
@@ -208,7 +205,7 @@ class HandlerRun(ABC, Generic[A]):
         """Whether the run may end while handlers go on."""
 
     @abstractmethod
-    def _next(self, task: "asyncio.Task[None]", now_ms: int) -> A | None:
+    def _next(self, task: asyncio.Task[None], now_ms: int) -> A | None:
         """Return an attempt for this worker to make now. A thread may call it."""
 
     @abstractmethod
@@ -343,7 +340,7 @@ class HandlerRun(ABC, Generic[A]):
                 if self._turn_began_ms == turn_began_ms:  # the first worker of this turn of the loop
                     self._turn_began_ms = self._now_ms()
 
-    async def _forget_cancellations(self, task: "asyncio.Task[None]") -> None:
+    async def _forget_cancellations(self, task: asyncio.Task[None]) -> None:
         """Let no cancellation that was meant for one attempt reach the next. If all tasks are cancelled, end."""
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.sleep(0)
@@ -456,14 +453,14 @@ class HandlerRun(ABC, Generic[A]):
 
     def _submit(
         self, threads: concurrent.futures.Executor, worker: _Worker[A], attempt: A, record: Record
-    ) -> "concurrent.futures.Future[None]":
+    ) -> concurrent.futures.Future[None]:
         """Give the attempt to a thread. If none can be started, that is no failure of the record."""
         try:
             return threads.submit(self._serve, worker, attempt, record)
         except RuntimeError as error:
             raise no_thread(error) from error
 
-    async def _await_thread(self, worker: _Worker[A], thread: "concurrent.futures.Future[None]") -> bool:
+    async def _await_thread(self, worker: _Worker[A], thread: concurrent.futures.Future[None]) -> bool:
         """Wait for the worker's thread, also if the worker is cancelled. Return False if it is left behind."""
         while True:
             try:
@@ -692,13 +689,13 @@ class HandlerRun(ABC, Generic[A]):
 
     # -- tasks and waiting
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = spawn(work)
         task.add_done_callback(self._task_ended)
         self._tasks.append(task)
         return task
 
-    def _task_ended(self, task: "asyncio.Task[None]") -> None:
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
             self._on_task_cancelled(None)
         elif (error := task.exception()) is not None:

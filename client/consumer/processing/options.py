@@ -3,16 +3,16 @@
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from penstock.client.checks import between, invalid, one_of
 from penstock.client.consumer.processing.policies import DeadLetter, Policy, Retry, Skip, Stop
 from penstock.client.records import Record
 
-Handler: TypeAlias = Callable[[Any], object]
+type Handler = Callable[[Any], object]
 """A function that is called with a record, or with the result of `parse`. A coroutine function runs on the event loop,
 any other in a thread. When it returns, the record is done. Its result is ignored."""
-Parse: TypeAlias = Callable[[Record], object]
+type Parse = Callable[[Record], object]
 
 
 STOP = Stop()

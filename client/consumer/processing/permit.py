@@ -24,7 +24,7 @@ PERMIT_MS = 50
 class ThreadPermit:
     """The permit of a run's threads to go on. Made on the event loop, which alone calls its methods, except `holds`."""
 
-    def __init__(self, now_ms: Callable[[], int], look: Callable[[], bool], lock: "threading.RLock | None") -> None:
+    def __init__(self, now_ms: Callable[[], int], look: Callable[[], bool], lock: threading.RLock | None) -> None:
         """`look` acts on what threads have done, and returns whether any handler still runs."""
         self.lock = lock or threading.RLock()
         """Guards the state of the run. The loop may call the application's code under it, and a thread never does."""

@@ -7,7 +7,7 @@ fails.
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Literal, NamedTuple, TypeAlias, TypeGuard
+from typing import Literal, NamedTuple, TypeGuard
 
 from penstock.client.checks import shortened
 from penstock.client.consumer.callables import check_runs
@@ -99,7 +99,7 @@ class DeadLetter:
     producer: object | None = None
 
 
-End: TypeAlias = Stop | Skip | DeadLetter
+type End = Stop | Skip | DeadLetter
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +131,7 @@ class Retry:
             raise _invalid(f"then is {self.then!r}, not Stop(), Skip() or DeadLetter(topic)")
 
 
-Policy: TypeAlias = Stop | Skip | DeadLetter | Retry
+type Policy = Stop | Skip | DeadLetter | Retry
 
 
 class RetryDecision(NamedTuple):

@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.client.checks import invalid
 from penstock.client.consumer import seen_notes
@@ -37,9 +37,9 @@ from penstock.client.tasks import call_on, one_turn
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.reasons import Reason
 
-Poll: TypeAlias = Callable[[int, float], Awaitable[list[Record]]]
+type Poll = Callable[[int, float], Awaitable[list[Record]]]
 """The consumer's own poll method, which an application's subclass may have extended."""
-Commit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint]], Awaitable[None]]
+type Commit = Callable[[Mapping[TopicPartition, CommitPoint]], Awaitable[None]]
 """The consumer's own commit method, which a subclass may have extended too."""
 END_TIMEOUT_MS = 60_000
 """How long ending process() may take without a group, where there is no rebalance timeout."""

@@ -157,7 +157,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         """See JobHandlers."""
         return lease.began_ms + self._timeout_ms(lease) if lease in self._running else None
 
-    def on_blocked(self, task: "asyncio.Task[object]", blocked_ms: int) -> None:
+    def on_blocked(self, task: asyncio.Task[object], blocked_ms: int) -> None:
         """See JobHandlers. While one handler blocks within its time, that of the others stands still.
 
         Otherwise handlers that block in turn would all exceed the limit, in each attempt, with their work done.
@@ -206,7 +206,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
 
     # -- handling jobs
 
-    def _next(self, task: "asyncio.Task[None]", now_ms: int) -> _JobAttempt | None:
+    def _next(self, task: asyncio.Task[None], now_ms: int) -> _JobAttempt | None:
         core = self._core
         if self._phase is not Phase.RUNNING or not core.unstarted or not self._reader.is_fit:
             return None

@@ -229,7 +229,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
 
     # -- handling records
 
-    def _next(self, task: "asyncio.Task[None]", now_ms: int) -> _RecordAttempt | None:
+    def _next(self, task: asyncio.Task[None], now_ms: int) -> _RecordAttempt | None:
         core = self._core
         if now_ms > self._gaps_end_ms:
             core.cut(core.partitions)

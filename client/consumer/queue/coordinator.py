@@ -10,7 +10,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.client.checks import invalid
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds, check_fits
@@ -48,7 +48,6 @@ _FIND, _DESCRIBE = attrgetter("queues.FindQueueCoordinator"), attrgetter("queues
 _CREATE, _ALTER = attrgetter("queues.CreateQueue"), attrgetter("queues.AlterQueue")
 _RESUME = "penstock queue resume"
 _LOG = logging.getLogger("penstock.client")
-T = TypeVar("T", pb.TakeResponse, pb.SettleResponse)
 
 
 def may_pass(error: PenstockError) -> bool:
@@ -174,7 +173,9 @@ class QueueCoordinatorClient:
         """Make one attempt."""
         return await self._call(_SETTLE, request, pb.SettleResponse, timeout_ms)
 
-    async def _call(self, rpc: Callable[[Any], Any], request: object, returns: type[T], timeout_ms: int) -> T:
+    async def _call[T: (pb.TakeResponse, pb.SettleResponse)](
+        self, rpc: Callable[[Any], Any], request: object, returns: type[T], timeout_ms: int
+    ) -> T:
         address = self._choose(self._session.clock.monotonic_ms())
         try:
             answer = await self._session.caller.once(rpc, request, returns, address, timeout_ms)

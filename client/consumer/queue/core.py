@@ -16,7 +16,7 @@ Invariants:
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from penstock.client.consumer.queue.jobs import Job, Lease
 from penstock.protocol.limits import MAX_SETTLEMENTS, MAX_TAKEN_JOBS
@@ -26,7 +26,7 @@ DONE, AGAIN, GIVE_UP = pb.SETTLEMENT_ACTION_DONE, pb.SETTLEMENT_ACTION_AGAIN, pb
 EXTEND, UNTOUCHED = pb.SETTLEMENT_ACTION_EXTEND, pb.SETTLEMENT_ACTION_UNTOUCHED
 OK, GONE, LOST = pb.SETTLEMENT_RESULT_OK, pb.SETTLEMENT_RESULT_GONE, pb.SETTLEMENT_RESULT_LOST
 """GONE: the job is finished already. LOST: the lease has ended, and the job is not finished."""
-Action: TypeAlias = pb.SettlementAction.ValueType
+type Action = pb.SettlementAction.ValueType
 NEVER_MS = 1 << 62
 AHEAD_MS = 100
 """Besides jobs for its free handlers, a worker takes those that it will start within this time."""

@@ -2,7 +2,7 @@
 
 from typing import Any, Self
 
-from penstock.client.records import NO_LEADER_EPOCH, K, Record, V
+from penstock.client.records import NO_LEADER_EPOCH, Record
 from penstock.v1 import queue_service_pb2 as pb
 
 NO_TIME_MS = -1
@@ -93,7 +93,7 @@ class Lease:
         return f"the job at {topic}-{partition} offset {offset}"
 
 
-class Job(Record[V, K]):
+class Job[V = bytes, K = bytes](Record[V, K]):
     """A record that a queue has leased to this worker. Its `leader_epoch` is -1."""
 
     deliveries: int = 1

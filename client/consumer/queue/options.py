@@ -60,7 +60,7 @@ class QueueConfig:
         return self.max_poll_interval_ms + lease_ms
 
     @property
-    def needs(self) -> "QueueNeeds":
+    def needs(self) -> QueueNeeds:
         """What these settings need of the queue."""
         return QueueNeeds(self.ordered, self.start)
 

@@ -77,7 +77,7 @@ class JobOutputs:
 
     is_group = False
 
-    def __init__(self, queue: str, owner: JobOutputsOwner, now_ms: Callable[[], int], lock: "threading.RLock") -> None:
+    def __init__(self, queue: str, owner: JobOutputsOwner, now_ms: Callable[[], int], lock: threading.RLock) -> None:
         self.failed: dict[Outputs, None] = {}
         self.waiting: dict[bytes, int] = {}
         """The receipts of the jobs that wait, the oldest first, and the number of the last outputs at their "done"."""

@@ -22,7 +22,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from penstock.client import contexts
 from penstock.client.checks import between, invalid, not_open, shortened
@@ -64,7 +64,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
-JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
+type JobOrMany = Record[Any, Any] | Iterable[Record[Any, Any]]
 TAKE_WAIT_MS = 1_000
 """How long a Take waits for jobs. An idle worker may need this long to stop."""
 WATCH_MS = 30_000
@@ -97,7 +97,7 @@ class JobHandlers(Protocol):
     def deadline_ms(self, lease: Lease) -> int | None:
         """Return when the job's handler will have run for too long, or None if none runs. Any thread may ask."""
 
-    def on_blocked(self, task: "asyncio.Task[object]", blocked_ms: int) -> None:
+    def on_blocked(self, task: asyncio.Task[object], blocked_ms: int) -> None:
         """Note that this task has blocked the event loop for so much longer. Another thread calls it."""
 
     def on_jobs(self) -> None:
@@ -225,7 +225,7 @@ class QueueReader:
         handlers = self._handlers
         return (handlers and handlers.deadline_ms(lease)) or lease.extend_until_ms or 0
 
-    def _on_blocked(self, task: "asyncio.Task[object]", blocked_ms: int) -> None:
+    def _on_blocked(self, task: asyncio.Task[object], blocked_ms: int) -> None:
         if (handlers := self._handlers) is not None:
             handlers.on_blocked(task, blocked_ms)
 
@@ -754,12 +754,12 @@ class QueueReader:
         wait_ms = max(poll.until_ms for poll in polls) - now_ms
         return min(count, limits.MAX_TAKEN_JOBS), max(0, min(wait_ms, TAKE_WAIT_MS))
 
-    def _spawn(self, call: Any, sent: Sequence[Settlement]) -> "asyncio.Task[None]":
+    def _spawn(self, call: Any, sent: Sequence[Settlement]) -> asyncio.Task[None]:
         task: asyncio.Task[None] = spawn(call)
         task.add_done_callback(partial(self._on_call_ended, sent))
         return task
 
-    def _on_call_ended(self, sent: Sequence[Settlement], task: "asyncio.Task[None]") -> None:
+    def _on_call_ended(self, sent: Sequence[Settlement], task: asyncio.Task[None]) -> None:
         is_settle = task is self._settling
         if is_settle:
             self._settling = None
@@ -935,7 +935,7 @@ def _each(given: object) -> Iterable[object]:
     return given if isinstance(given, Iterable) and not isinstance(given, Record | str | bytes) else (given,)
 
 
-def _wake(waiter: "asyncio.Future[None]") -> None:
+def _wake(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)
 

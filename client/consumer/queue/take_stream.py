@@ -85,7 +85,7 @@ class TakeStream:
             if call is not None:
                 call.cancel()
 
-    def _drop(self) -> "list[asyncio.Task[None]]":
+    def _drop(self) -> list[asyncio.Task[None]]:
         """Cancel the stream, and return the task that may still be ending."""
         if self._idle is not None:
             self._idle.cancel()

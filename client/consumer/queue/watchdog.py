@@ -42,7 +42,7 @@ class WatchedWorker(NamedTuple):
     """Returns the nodes to call, the best first."""
     renew_until_ms: Callable[[Lease], int]
     """Returns the time after which the thread no longer extends a lease."""
-    on_blocked: Callable[["asyncio.Task[object]", int], None]
+    on_blocked: Callable[[asyncio.Task[object], int], None]
     """Is told the task that blocks the loop, and the milliseconds since the thread last looked."""
     on_results: Callable[[Sequence[Settlement], Sequence[int], int, int], None]
     """Is called on the event loop with settlements, their results, and the times of the call and of its answer."""

@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import grpc
 from google.protobuf.message import Message
@@ -39,21 +39,16 @@ DEFAULT_TIMEOUT_S = 30.0
 _MOVES = frozenset({Reason.NO_CONTROLLER, Reason.OVERLOADED})
 """The reasons after which a call is tried again, at whichever node is the controller then."""
 
-Request = TypeVar("Request", bound=Message)
-Response = TypeVar("Response", bound=Message)
-Request_contra = TypeVar("Request_contra", bound=Message, contravariant=True)
-Response_co = TypeVar("Response_co", bound=Message, covariant=True)
 
-
-class ControllerClientMethod(Protocol[Request_contra, Response_co]):
+class ControllerClientMethod[Request: Message, Response: Message](Protocol):
     """The method that a row of the table gives to a ControllerClient."""
 
-    async def __call__(self, request: Request_contra, timeout_s: float) -> Response_co:
+    async def __call__(self, request: Request, timeout_s: float) -> Response:
         """Return the controller's answer. Raises PenstockError."""
         ...
 
 
-class ControllerRpc(Generic[Request, Response]):
+class ControllerRpc[Request: Message, Response: Message]:
     """One call of the controller: a row of the table, and as a descriptor also the client's method for it."""
 
     def __init__(
@@ -75,7 +70,7 @@ class ControllerRpc(Generic[Request, Response]):
         self.is_refused = is_refused
         self.one_attempt = one_attempt
 
-    def __get__(self, client: "ControllerClient", owner: type) -> ControllerClientMethod[Request, Response]:
+    def __get__(self, client: ControllerClient, owner: type) -> ControllerClientMethod[Request, Response]:
         """Return the method of this client."""
         return partial(ControllerClient.call, client, self)
 
@@ -279,7 +274,9 @@ class ControllerClient:
 
     # ---- routing and retries
 
-    async def call(self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float) -> Response:
+    async def call[Request: Message, Response: Message](
+        self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
         """Make a call. Retry until there is an answer, the deadline has passed, or a retry could do harm."""
         deadline_s = loop_s() + timeout_s
         attempt = partial(self._once, rpc, request, deadline_s)
@@ -293,7 +290,7 @@ class ControllerClient:
         )
         return await described(request, self._local.view.image, answer)
 
-    async def _once(
+    async def _once[Request: Message, Response: Message](
         self, rpc: ControllerRpc[Request, Response], request: Request, deadline_s: float, is_in_doubt: bool
     ) -> Response:
         def send(channel: grpc.aio.Channel, timeout_s: float) -> Any:
@@ -314,7 +311,9 @@ class ControllerClient:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"the controller has refused a repetition of {rpc.name}")
         return response
 
-    async def _local_call(self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float) -> Response:
+    async def _local_call[Request: Message, Response: Message](
+        self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
         try:
             async with asyncio.timeout(timeout_s):
                 return await rpc.handle(self._local, request, timeout_s)
@@ -338,7 +337,9 @@ def controller_service(controller: Controller) -> services.ControllerServiceServ
     return cast("services.ControllerServiceServicer", SimpleNamespace(**handlers))
 
 
-def _grpc_handler(controller: Controller, rpc: ControllerRpc[Request, Response]) -> Callable[..., Awaitable[Response]]:
+def _grpc_handler[Request: Message, Response: Message](
+    controller: Controller, rpc: ControllerRpc[Request, Response]
+) -> Callable[..., Awaitable[Response]]:
     async def handle(request: Request, context: grpc.aio.ServicerContext[Request, Response]) -> Response:
         timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
         return await rpc.handle(controller, request, timeout_s)

@@ -9,7 +9,6 @@ safety does not depend on this module. Rule numbers refer to docs/internals/repl
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -35,9 +34,6 @@ REGISTRATIONS_MS = 3_000
 """How long a starting cluster waits for its voters before it places replicas, whatever the session timeout."""
 STALL_SESSIONS = 3
 """A leader has this many session timeouts to gather the minimum of in-sync replicas."""
-
-
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,9 +294,9 @@ def _elect(elections: list[pb.Election]) -> list[pb.MetadataCommand]:
     return [pb.MetadataCommand(elect_leaders=pb.ElectLeaders(elections=part)) for part in parts]
 
 
-def _parts(items: list[Item], size: int) -> list[list[Item]]:
+def _parts[Item](items: list[Item], size: int) -> list[list[Item]]:
     return [items[first : first + size] for first in range(0, len(items), size)]
 
 
-def _answer(image: MetadataImage, status: "controller.HeartbeatStatus.ValueType") -> controller.HeartbeatResponse:
+def _answer(image: MetadataImage, status: controller.HeartbeatStatus.ValueType) -> controller.HeartbeatResponse:
     return controller.HeartbeatResponse(status=status, metadata_version=image.version)

@@ -21,7 +21,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import zip_longest
-from types import MappingProxyType
 from typing import NamedTuple
 
 from penstock.internal.v1 import controller_pb2 as controller
@@ -34,7 +33,7 @@ from penstock.v1 import common_pb2 as common
 
 Suspects = Mapping[int, int]
 """The suspects' weights by node id: the higher, the worse. At weight 0, a node keeps leaderships, but regains none."""
-NO_SUSPECTS: Suspects = MappingProxyType({})
+NO_SUSPECTS: Suspects = frozendict()
 
 
 # ---- The choice of a leader for one partition.

@@ -5,7 +5,7 @@ Changes of users, ACLs and quotas are in the audit log. Groups, schemas and prod
 
 from collections.abc import Iterable, Iterator, Sequence
 from logging import INFO, WARNING
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.topics import setting_values
@@ -32,9 +32,6 @@ class _PartitionReference(Protocol):
 
     topic_id: bytes
     partition: int
-
-
-Change = TypeVar("Change", bound=_PartitionReference)
 
 
 def event_lines(command: pb.MetadataCommand, result: pb.MetadataResult, before: MetadataImage) -> list[EventLogLine]:
@@ -172,7 +169,7 @@ def _in_sync(changes: Sequence[pb.IsrChange], before: MetadataImage) -> Iterator
         yield EventLogLine(text, about=(node_id, NodeEvent.RETURNED))
 
 
-def _applied(changes: Iterable[Change], result: pb.MetadataResult) -> list[Change]:
+def _applied[Change: _PartitionReference](changes: Iterable[Change], result: pb.MetadataResult) -> list[Change]:
     return [change for change, answer in zip(changes, result.changes, strict=False) if not answer.refusal]
 
 

@@ -60,7 +60,7 @@ class ReplicaCountsByNode:
         change(self.replicas, chain.from_iterable(placed))
         change(self.successors, [(replicas[0], replicas[1]) for replicas in placed if len(replicas) > 1])
 
-    def copy(self) -> "ReplicaCountsByNode":
+    def copy(self) -> ReplicaCountsByNode:
         """Return an independent copy."""
         return ReplicaCountsByNode(self.leaders.copy(), self.replicas.copy(), self.successors.copy())
 

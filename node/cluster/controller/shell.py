@@ -13,7 +13,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
@@ -94,7 +94,6 @@ MAX_PRODUCER_IDS = 100_000
 ATTEMPTS = 10
 """How often a request is planned before it fails as OVERLOADED."""
 TOPIC_ID_BYTES = 16
-Planned = TypeVar("Planned")
 _OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE, metadata.REFUSAL_LIMIT}
 """The refusals which mean that another command came first, so the request is planned again."""
 _OVERTAKEN_CREATION = _OVERTAKEN | {metadata.REFUSAL_TOPIC_EXISTS}
@@ -155,7 +154,7 @@ class ControllerTerm:
         self._pause_ms += max(0, now_ms - self._ticked_ms - int(PROOF_S * 1000))
         self._ticked_ms = now_ms
 
-    def _done(self, task: "asyncio.Task[None]") -> None:
+    def _done(self, task: asyncio.Task[None]) -> None:
         self.tasks.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.error("a task of the controller failed", exc_info=error)
@@ -381,7 +380,7 @@ class Controller:
             self._term = ControllerTerm(term, self._loop_ms)
             self._term.spawn(self._run_term(self._term))
 
-    def _end_term(self) -> list["asyncio.Task[None]"]:
+    def _end_term(self) -> list[asyncio.Task[None]]:
         term, self._term = self._term, None
         if term is None:
             return []
@@ -927,7 +926,7 @@ class Controller:
                 return outcome
         raise _busy()
 
-    async def _planned(
+    async def _planned[Planned](
         self,
         plan: Callable[[MetadataImage], Planned],
         timeout_s: float,

@@ -50,7 +50,7 @@ class _Total(NamedTuple):
     offline: _Partitions
     of_offline: int
 
-    def following(self, measured: int, offline: _Partitions) -> "_Total":
+    def following(self, measured: int, offline: _Partitions) -> _Total:
         """Return the next total. An offline partition that is deleted or comes back takes an equal share with it."""
         if not offline:
             of_offline = 0

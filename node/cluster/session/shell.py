@@ -152,7 +152,7 @@ class BrokerLifecycleManager:
     """Called with (node_epoch, serving) when either changes."""
     on_accepted: list[Callable[[bytes], None]]
     """Called with the current start id of an answered registration: the store may forget earlier ones."""
-    store_state: Callable[[], "common_pb2.StoreState.ValueType"]
+    store_state: Callable[[], common_pb2.StoreState.ValueType]
     """Returns the store's state for heartbeats; see `tell`."""
     usage: Callable[[], controller.UsageReport | None]
     """Returns what a heartbeat reports of the quotas of prefixes."""
@@ -173,7 +173,7 @@ class BrokerLifecycleManager:
         limits: NodeLimits,
         clock: Callable[[], int] = monotonic_ms,
         *,
-        store_state: Callable[[], "common_pb2.StoreState.ValueType"],
+        store_state: Callable[[], common_pb2.StoreState.ValueType],
     ) -> None:
         self.on_change = []
         self.on_accepted = []

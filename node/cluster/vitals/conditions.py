@@ -3,7 +3,6 @@
 import datetime as dt
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from types import MappingProxyType
 from typing import NamedTuple
 
 from penstock.node.cluster.clock_trust import ClockSkewDetector
@@ -46,7 +45,7 @@ class HealthCondition(NamedTuple):
     """How long the condition holds before it is first reported."""
     about: tuple[tuple[str, str], ...] = ()
     """Extra values for the advice text. A `node_id` among them replaces that of the reporting node."""
-    details: Mapping[str, str] = MappingProxyType({})
+    details: Mapping[str, str] = frozendict()
     """The values from which the message was made."""
 
 

@@ -33,7 +33,7 @@ class RecordProcess:
         self._registrar = registrar
         self._process = TaskProcess(COMMAND, "requests for records")
 
-    def for_call(self) -> "RecordTasks":
+    def for_call(self) -> RecordTasks:
         """Return the means by which one call has its tasks done."""
         return RecordTasks(self._process, self._registrar)
 

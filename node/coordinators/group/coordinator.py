@@ -17,7 +17,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Set
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from penstock.node.cluster.vitals.conditions import highest
 from penstock.node.coordinators.group.client_assigned.core import SavedClassicGroup
@@ -61,7 +60,6 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, 
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.mirror_service_pb2 import CopyOffsetsRequest, CopyOffsetsResponse
 
-Request = TypeVar("Request", bound=OffsetsRequest)
 LOG = logging.getLogger("penstock.node.coordinators.group.coordinator")
 EXPIRY_MAX_MS = 30_000
 EXPIRY_MIN_MS = 500
@@ -80,7 +78,7 @@ class GroupCoordinatorDependencies:
     ends: LogEndOffsetSource
     """The source of the high watermarks that committed offsets must not exceed."""
     wall: RetentionClock
-    new_membership: "Callable[[GroupCoordinator], GroupMembershipManager]"
+    new_membership: Callable[[GroupCoordinator], GroupMembershipManager]
     """Creates the manager of the members of the coordinator's groups."""
     commit_timeout_ms: int
     retention_ms: int
@@ -193,7 +191,7 @@ class GroupCoordinator(BaseCoordinator):
         beside_owner: bool = False,
         may_be_beyond_end: bool = False,
         may_delete: bool = False,
-    ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
+    ) -> asyncio.Future[list[pb.OffsetCommitResult]]:
         """See OffsetCommitHandler.commit.
 
         Raises for a commit without a member: UNKNOWN_GROUP if the group was deleted meanwhile, GROUP_IN_TRANSACTION if
@@ -216,7 +214,7 @@ class GroupCoordinator(BaseCoordinator):
 
     def _stage(
         self, request: pb.StageOffsetsRequest, client_id: str, *, beside_members: bool
-    ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
+    ) -> asyncio.Future[list[pb.OffsetCommitResult]]:
         if self._is_outside_metadata(request):
             self._check_group(request.group_id)
         return self._staging.stage(request, client_id, beside_members=beside_members)
@@ -264,7 +262,7 @@ class GroupCoordinator(BaseCoordinator):
             self._check_group(request.group_id)
         return call.response(await self._committer.begin(call.request, lambda: call, beside_members=True))
 
-    async def _outside_stream(
+    async def _outside_stream[Request: OffsetsRequest](
         self,
         request: Request,
         begin: Callable[[Request, str], Awaitable[list[pb.OffsetCommitResult]]],
@@ -280,11 +278,11 @@ class GroupCoordinator(BaseCoordinator):
         member = None if group is None else group.members.get(request.member_id)
         return await begin(request, "" if member is None else member.client_id)
 
-    def _is_outside_metadata(self, request: Request) -> bool:
+    def _is_outside_metadata[Request: OffsetsRequest](self, request: Request) -> bool:
         """Whether a request names no member, or a client-assigned one, which the metadata lacks."""
         return not request.member_id or self.client_assigned.has_members(request.group_id)
 
-    def _check_client_assigned(self, request: Request) -> bool:
+    def _check_client_assigned[Request: OffsetsRequest](self, request: Request) -> bool:
         """Return whether a request is of a client-assigned member. Raises an error if such a member may not commit."""
         if not request.member_id or not self.client_assigned.has_members(request.group_id):
             return False

@@ -15,7 +15,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.node.partitions import AppendRequest, Done, Partition
 from penstock.node.process.clock import monotonic_ms
@@ -29,7 +29,6 @@ LOAD_RETRY_S = 1.0
 """The pause after a failed read, if the leadership continues."""
 PAUSE_S = 1.0
 """The delay between a fault and giving up the leadership, so that a recurring fault cannot keep other nodes busy."""
-Table = TypeVar("Table")
 
 
 class CoordinatorState(Enum):
@@ -93,20 +92,20 @@ class BaseCoordinator(ABC):
         except Exception:
             LOG.exception("the failed coordinator of partition %s did not close properly", partition.name)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         return task
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         # A cancelled task keeps its error until that is asked for, and the error's frames may hold the task in turn.
         with contextlib.suppress(asyncio.CancelledError):
             if (fault := task.exception()) is not None:
                 self.fail(fault)
 
-    async def _load_table(
+    async def _load_table[Table](
         self, load: Callable[[Partition, int], Awaitable[Table]], logger: logging.Logger
     ) -> Table | None:
         """Call `load` until it succeeds, and log its failures. Return None if the leadership has ended."""

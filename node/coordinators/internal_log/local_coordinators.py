@@ -8,7 +8,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
@@ -22,7 +22,6 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import PartitionKey
 
 RETRY_S = 0.02
-Coordinator = TypeVar("Coordinator", bound=BaseCoordinator)
 
 
 def internal_topic(image: MetadataImage, name: str) -> TopicInfo | None:
@@ -39,7 +38,7 @@ class LocalReplicaLookup(Protocol):
         ...
 
 
-class CoordinatorLeadershipWatcher(Generic[Coordinator]):
+class CoordinatorLeadershipWatcher[Coordinator: BaseCoordinator]:
     """The watcher that creates and closes a coordinator with each leadership of a partition of an internal topic.
 
     The leadership is read from the partition itself, not from the metadata: a partition leads only after it has durably
@@ -139,7 +138,7 @@ class CoordinatorHostNode(NamedTuple):
     """Creates an internal topic, with a timeout in seconds. Returns once this node knows the topic."""
 
 
-class LocalCoordinators(Generic[Coordinator]):
+class LocalCoordinators[Coordinator: BaseCoordinator]:
     """This node's coordinators of one kind. `create` starts the coordinator of a partition in a leader epoch."""
 
     def __init__(

@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol
 
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition, PartitionReadRequest
 from penstock.node.partitions.requests import NEVER_MS
@@ -40,10 +40,8 @@ WAITING_WRITES = 10_000
 LOG_LOST = {Reason.OUTCOME_UNKNOWN, Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH}
 """After these errors nothing more can be appended in this leadership, or the outcome of an append is unknown."""
 
-Record = TypeVar("Record")
 
-
-class CoordinatorStateTable(Protocol[Record]):
+class CoordinatorStateTable[Record](Protocol):
     """The state that results from replaying the log of a partition."""
 
     def apply(self, record: Record) -> None:
@@ -55,7 +53,7 @@ class CoordinatorStateTable(Protocol[Record]):
         ...
 
 
-class CoordinatorLogWrite(Protocol[Record]):  # type: ignore[misc]  # it only returns records, and is used as invariant
+class CoordinatorLogWrite[Record](Protocol):
     """One write; a batch consists of several."""
 
     starts_batch: bool
@@ -76,7 +74,7 @@ class CoordinatorLogWrite(Protocol[Record]):  # type: ignore[misc]  # it only re
         ...
 
 
-class CoordinatorBatchBuilder(ABC, Generic[Record]):
+class CoordinatorBatchBuilder[Record](ABC):
     """A batch that is being built. A subclass may answer questions about the table as it will be after the batch."""
 
     def __init__(self) -> None:
@@ -113,12 +111,12 @@ class CoordinatorBatchBuilder(ABC, Generic[Record]):
         self.size += len(key) + len(value or b"")
 
 
-class _Restatement(Generic[Record]):
+class _Restatement[Record]:
     """A write that appends the whole table again, a batch at a time. Its records are not applied to the table."""
 
     starts_batch = True
 
-    def __init__(self, records: Iterator[Record], log: "CoordinatorLogWriter[Record]", partition: Partition) -> None:
+    def __init__(self, records: Iterator[Record], log: CoordinatorLogWriter[Record], partition: Partition) -> None:
         self._records, self._log, self._partition = records, log, partition
         self._has_more = True
 
@@ -136,7 +134,7 @@ class _Restatement(Generic[Record]):
         return False
 
 
-class CoordinatorLogWriter(Generic[Record]):
+class CoordinatorLogWriter[Record]:
     """The writer of one partition of an internal topic, in one leadership.
 
     `append` writes to the partition, in this leadership only. `lost` is called once, when appending is over.
@@ -280,7 +278,7 @@ LOOK_S = 0.2
 """How often a new leader's log end is checked when no progress is reported."""
 UNCOMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
 
-Latest: TypeAlias = dict[bytes, bytes | None]
+type Latest = dict[bytes, bytes | None]
 """The last value of each key; None is a tombstone."""
 
 

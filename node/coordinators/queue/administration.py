@@ -14,7 +14,7 @@ import json
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.cluster.forwarding import after_write
@@ -40,7 +40,6 @@ COUNT_S = 0.5
 """How long a description waits for a fresh count of the dead letters."""
 FEW_NOTES = 1_000
 """A reset or restore skips reading dead letters if that leaves at most this many notes (see `operations.retire`)."""
-Position = TypeVar("Position", JobPosition, StatePosition)
 
 
 def queue_info(coordinator: QueueCoordinator, name: str) -> QueueInfo:
@@ -89,7 +88,7 @@ async def list_leases(at: QueueCoordinator, request: v1.ListLeasesRequest, _: fl
     return v1.ListLeasesResponse(leases=leases[:page_size], next_page_token=token, all_open=request.all_open)
 
 
-def _read_token(token: str, start: Position) -> Position:
+def _read_token[Position: (JobPosition, StatePosition)](token: str, start: Position) -> Position:
     """Parse a page token: a position as a flat JSON list, with the fields of `start`. No token means `start`."""
     if not token:
         return start

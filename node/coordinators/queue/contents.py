@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Iterator
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -28,7 +28,7 @@ _TRUSTED_BYTES = 32 * 1024
 """A larger batch is split in pieces even if it claims few records: it may hold millions of empty ones."""
 _INT64 = range(-(2**63), 2**63)
 
-_Row: TypeAlias = tuple[int, int, bytes | None, bytes | None, Headers]
+type _Row = tuple[int, int, bytes | None, bytes | None, Headers]
 """Offset delta, timestamp delta, key, value, headers."""
 
 

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.internal_log.log import LOG_LOST, READ_BYTES, UNCOMMITTED, append_request, known_end
@@ -45,7 +45,6 @@ from penstock.v1.consumer_service_pb2 import EarliestOffset, FoundOffset, Latest
 from penstock.v1.producer_service_pb2 import PublishRequest
 
 LOG = logging.getLogger(__name__)
-Result = TypeVar("Result")
 START_SEARCH_MS = 300_000
 """For how long a queue goes on with an unfinished search for its start."""
 
@@ -94,7 +93,7 @@ class QueueCoordinator(BaseCoordinator):
         partition: Partition,
         leader_epoch: int,
         dependencies: QueueCoordinatorDependencies,
-        neighbours: Callable[[], Iterable["QueueCoordinator"]],
+        neighbours: Callable[[], Iterable[QueueCoordinator]],
     ) -> None:
         super().__init__(partition, leader_epoch)
         self.dependencies = dependencies
@@ -217,7 +216,7 @@ class QueueCoordinator(BaseCoordinator):
                 self._take_back(call, future.result())
             raise
 
-    async def operate(self, info: QueueInfo, operation: Callable[[Queue], Result]) -> Result:
+    async def operate[Result](self, info: QueueInfo, operation: Callable[[Queue], Result]) -> Result:
         """Run an operation on a queue in the next step, and return its result once that is committed."""
         self._check_open()
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
@@ -451,7 +450,7 @@ class QueueCoordinator(BaseCoordinator):
         return contents
 
 
-def _resolve(future: "asyncio.Future[Any]", answer: object) -> bool:
+def _resolve(future: asyncio.Future[Any], answer: object) -> bool:
     """Answer a caller. Return False if it has left, or has been answered."""
     if future.done():
         return False

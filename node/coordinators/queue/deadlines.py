@@ -2,15 +2,12 @@
 
 import heapq
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item", bound=Hashable)
 
 SPARE_TIMES = 1_000
 """The heap is rebuilt when its stale times, whose items were removed, exceed the live ones by this many."""
 
 
-class Deadlines(Generic[Item]):
+class Deadlines[Item: Hashable]:
     """Items by the time at which they are due. Times are rounded up to `grain_ms`, so that items share them."""
 
     def __init__(self, grain_ms: int) -> None:

@@ -8,7 +8,6 @@ Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from penstock.internal.v1.queues_pb2 import QueueHolds, RecordHold
 from penstock.node.coordinators.queue.administration import queue_info
@@ -20,8 +19,6 @@ from penstock.node.coordinators.queue.partition import NO_EPOCH
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.command import LETTER_LEVEL
-
-_Answer = TypeVar("_Answer")
 
 
 async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> QueueHolds:
@@ -37,7 +34,7 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> Que
     return found
 
 
-async def _ask(at: QueueCoordinator, request: QueueHolds, question: Callable[[Queue], _Answer]) -> _Answer:
+async def _ask[Answer](at: QueueCoordinator, request: QueueHolds, question: Callable[[Queue], Answer]) -> Answer:
     info = queue_info(at, request.queue)
     return await at.operate(info, question) if request.committed else question(at.core.view(info))
 

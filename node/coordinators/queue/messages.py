@@ -7,7 +7,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 import struct
 from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.protocol.errors import PenstockError
@@ -24,8 +24,8 @@ ANSWER_BYTES = 1024 * 1024
 NUMBER = struct.Struct(">IQ")
 """The number of a lease or of a batch of dead letters: leader epoch and counter, so it never repeats (rule 49)."""
 
-Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
-TopicPartition: TypeAlias = tuple[bytes, int]
+type Headers = Sequence[tuple[str, bytes | None]]
+type TopicPartition = tuple[bytes, int]
 
 
 class Settlement(NamedTuple):

@@ -15,7 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import islice
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from penstock.node.coordinators.queue.contents import key_hash
 from penstock.node.coordinators.queue.letters import LetterPlace
@@ -38,8 +38,8 @@ MAX_RETIRED = 20_000
 """The maximum number of rows in `Queue.retried`. The open jobs of a restore take at most half of them."""
 _RECORDS = struct.Struct(">16s16sIq?")
 """A note's key: the dead-letter topic's id, a record's topic id, partition and offset, and `onward` (see `retire`)."""
-LetterEnds: TypeAlias = Mapping[TopicPartition, int]
-LetterSearch: TypeAlias = Mapping[tuple[int, ...], LetterEnds]
+type LetterEnds = Mapping[TopicPartition, int]
+type LetterSearch = Mapping[tuple[int, ...], LetterEnds]
 """For some records, the end offsets of the dead-letter partitions that may have letters of them still to retry.
 
 A key is `(partition,)` or `(partition, offset)`. The key `()` has the dead-letter partitions that were not searched,
@@ -131,7 +131,7 @@ def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> 
     return response
 
 
-def full_cause(queue: Queue) -> "v1.QueueFullCause.ValueType":
+def full_cause(queue: Queue) -> v1.QueueFullCause.ValueType:
     """Return the limit that makes a queue full. Its own limits come before that of its node.
 
     A paused queue cannot work off its open jobs, so `max_open` says nothing about it.
@@ -380,7 +380,7 @@ class Retried(NamedTuple):
     is_stopped: bool  # whether the retry stopped before the end of the piece
 
 
-_FoundLetters: TypeAlias = Iterator[tuple[TopicPartition, Letter, QueuePartition | None]]
+type _FoundLetters = Iterator[tuple[TopicPartition, Letter, QueuePartition | None]]
 
 
 def retryable(queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]) -> _FoundLetters:

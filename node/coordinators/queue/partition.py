@@ -118,7 +118,7 @@ class Parcel:
         "target_partition",
     )
 
-    def __init__(self, number: bytes, source: "QueuePartition", target_id: bytes, target_partition: int) -> None:
+    def __init__(self, number: bytes, source: QueuePartition, target_id: bytes, target_partition: int) -> None:
         self.number = number
         self.source = source
         self.target_id = target_id
@@ -138,7 +138,7 @@ class Parcel:
 class Entry:
     """An open record."""
 
-    partition: "QueuePartition"
+    partition: QueuePartition
     offset: int
     size: int
     key_hash: int
@@ -275,7 +275,7 @@ class QueueContext:
         self.failing: dict[Entry, None] = {}
         """The entries with a key, waiting or leased, that have failed DEFAULT_MAX_DELIVERIES times."""
 
-    def sets_of_partitions(self) -> Iterable[dict["QueuePartition", None]]:
+    def sets_of_partitions(self) -> Iterable[dict[QueuePartition, None]]:
         """Return all sets that a partition may be in."""
         return self.dirty, self.offering, self.offering_suspects, self.lacking_suspects, self.to_plan, self.to_sweep
 

@@ -12,7 +12,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.node.coordinators.queue.deadlines import Deadlines
 from penstock.node.coordinators.queue.letter_counts import LetterCounts
@@ -72,9 +72,9 @@ FORGOTTEN_MS = 4 * 86_400_000
 OVERDUE_MS = 2 * 86_400_000
 """The same, if a default retention by age would have deleted the job by then. A night is shorter."""
 
-Reply: TypeAlias = Callable[[object], bool]
+type Reply = Callable[[object], bool]
 """Takes an answer or a PenstockError, and returns whether the caller still waited. Only the shell calls it."""
-_SelectionKey: TypeAlias = tuple[tuple[bytes, ...], tuple[TopicPartition, ...]]  # whole topics, and single partitions
+type _SelectionKey = tuple[tuple[bytes, ...], tuple[TopicPartition, ...]]  # whole topics, and single partitions
 
 
 class WorkerCall:

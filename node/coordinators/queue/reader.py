@@ -151,7 +151,7 @@ class QueueSourceReader:
             high_watermark=response.high_watermark,
         )
 
-    async def _keep_batch(self, batch: StoredBatch, records: "_KeptRecords", *, is_backlog: bool) -> _Kept:
+    async def _keep_batch(self, batch: StoredBatch, records: _KeptRecords, *, is_backlog: bool) -> _Kept:
         """Add a batch's records to `records`. A placeholder stands for what is not readable, so the queue goes on."""
         if not batch.batch:  # the leader sends no payload for a batch without records
             return _Kept.ALL

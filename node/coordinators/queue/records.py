@@ -10,7 +10,7 @@ a "suspect" if its worker died, since it may be what crashes workers.
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.queue.letters import LetterPlace
@@ -19,10 +19,10 @@ from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, 
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
-_Late: TypeAlias = tuple[bytes, tuple[str, ...], bool]
+type _Late = tuple[bytes, tuple[str, ...], bool]
 """What a late DONE needs: `Entry.first_lease`, `lost_by` and `is_done`."""
-_Troubles: TypeAlias = tuple[bool, bool, int, int, int, int, int, bool, str, TopicPartition | None, _Late]
-_Alike: TypeAlias = tuple[int, Lease | None, Parcel | None, _Troubles]
+type _Troubles = tuple[bool, bool, int, int, int, int, int, bool, str, TopicPartition | None, _Late]
+type _Alike = tuple[int, Lease | None, Parcel | None, _Troubles]
 """The state by which entries are grouped in a record, so that it is written once for each group."""
 _NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, 0, False, "", None, (b"", (), False))
 

@@ -19,7 +19,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from heapq import nsmallest
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.transaction import messages
@@ -122,7 +122,6 @@ class TransactionCoordinatorDependencies:
 
 _FINAL_REASONS = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
 _NONE = TransactionKey(-1, -1)  # names no transaction
-Found = TypeVar("Found")
 
 
 class TransactionCoordinator(BaseCoordinator):
@@ -219,7 +218,7 @@ class TransactionCoordinator(BaseCoordinator):
         if not self._transitions.is_of_present_instance(state, named):
             raise fenced()
 
-    async def _surely(self, transactional_id: str, find: Callable[[], Found]) -> Found:
+    async def _surely[Found](self, transactional_id: str, find: Callable[[], Found]) -> Found:
         """Return what `find` finds in the committed state.
 
         If this coordinator was replaced without knowing it, its successor may have newer state. So it gives a final
@@ -446,7 +445,7 @@ class TransactionCoordinator(BaseCoordinator):
 
     def ask(
         self, transaction: TransactionKey, participant: Participant, abort_cause: str = ""
-    ) -> "asyncio.Future[TransactionRegistrationStatus]":
+    ) -> asyncio.Future[TransactionRegistrationStatus]:
         """Register a participant, or tell it how the transaction ended. With `abort_cause`: abort it, if it is open."""
         answer: asyncio.Future[TransactionRegistrationStatus] = asyncio.get_running_loop().create_future()
         if (

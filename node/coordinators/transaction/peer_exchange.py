@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import grpc
 
@@ -290,22 +290,19 @@ def _error(answer: object) -> PenstockError:
 MAX_UNFINISHED_ITEMS = 100_000
 """The maximum number of items in progress on one stream. Further ones are refused."""
 
-Item = TypeVar("Item", bound=Hashable)
-Result = TypeVar("Result")
 
-
-class PeerRequestDeduplicator(Generic[Item, Result]):
+class PeerRequestDeduplicator[Item: Hashable, Result]:
     """The work in progress for other nodes, keyed by their request, so that a retry joins it."""
 
     def __init__(self, begin: Callable[[Item], Awaitable[Result]]) -> None:
         self._begin = begin
         self._tasks: dict[Item, asyncio.Future[Result]] = {}
 
-    def work_on(self, item: Item) -> "asyncio.Future[Result]":
+    def work_on(self, item: Item) -> asyncio.Future[Result]:
         """Return the work for an item, which is begun unless it is under way."""
         return self._tasks.get(item) or self._start(item)
 
-    def _start(self, item: Item) -> "asyncio.Future[Result]":
+    def _start(self, item: Item) -> asyncio.Future[Result]:
         task = self._tasks[item] = asyncio.ensure_future(self._begin(item))
         task.add_done_callback(lambda _: self._tasks.pop(item, None))
         return task
@@ -316,7 +313,7 @@ class PeerRequestDeduplicator(Generic[Item, Result]):
             task.cancel()
 
 
-def outcome(task: "asyncio.Future[Result]") -> Result | PenstockError:
+def outcome[Result](task: asyncio.Future[Result]) -> Result | PenstockError:
     """Return the result or the error of finished work. An unexpected error fails this item only, and is logged."""
     if task.cancelled():
         return PenstockError(Reason.NOT_SERVING, "the node is stopping")
@@ -424,12 +421,12 @@ class TransactionPeerServerStream:
         self._unfinished += 1
         return True
 
-    def _answered(self, number: int, task: "asyncio.Future[TransactionRegistrationStatus]") -> None:
+    def _answered(self, number: int, task: asyncio.Future[TransactionRegistrationStatus]) -> None:
         answer = outcome(task)
         self._response.answers.append(_numbered(answer_message(answer), number))
         self._finished()
 
-    def _ended(self, number: int, task: "asyncio.Future[bool]") -> None:
+    def _ended(self, number: int, task: asyncio.Future[bool]) -> None:
         ended = outcome(task)
         self._response.results.append(_numbered(ended_message(ended), number))
         self._finished()
@@ -446,10 +443,7 @@ class TransactionPeerServerStream:
             await self._context.write(response)
 
 
-Numbered = TypeVar("Numbered", pb.TransactionAnswer, pb.ParticipantEnded)
-
-
-def _numbered(message: Numbered, number: int) -> Numbered:
+def _numbered[Numbered: (pb.TransactionAnswer, pb.ParticipantEnded)](message: Numbered, number: int) -> Numbered:
     message.number = number
     return message
 
@@ -577,8 +571,8 @@ class TransactionRequestRouter(TransactionRegistrar):
 
     # ---- on this node
 
-    def _when_done(self, work: Awaitable[Result], answered: Callable[[Result | PenstockError], None]) -> None:
-        def finished(task: "asyncio.Future[Result]") -> None:
+    def _when_done[Result](self, work: Awaitable[Result], answered: Callable[[Result | PenstockError], None]) -> None:
+        def finished(task: asyncio.Future[Result]) -> None:
             self._tasks.discard(task)
             if not task.cancelled():  # else the node is stopping
                 result = outcome(task)

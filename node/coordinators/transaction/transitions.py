@@ -118,7 +118,7 @@ class AnswerNeedingLeadershipProof(NamedTuple):
     A record that is committed after the request arrived proves that this coordinator was not replaced.
     """
 
-    answer: "Answer"
+    answer: Answer
 
 
 class TransactionWaitReason(Enum):

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from google.protobuf.message import Message
 
@@ -48,8 +48,6 @@ MAX_DETAILS = 20_000
 """The maximum number of details in one line: as many as a cluster has ACLs. Further ones are counted."""
 MAX_USER_DETAILS = 100
 """The same for a caller who may not alter the cluster. Else a few calls would push all other lines out of the files."""
-
-Response = TypeVar("Response")
 
 
 class AuditLog:
@@ -244,7 +242,7 @@ def audited(
             audit.changed(caller.identity, "dry run" if is_dry_run else "change", fields | notes.fields)
 
 
-async def described(request: Message, image: MetadataImage, answer: Awaitable[Response]) -> Response:
+async def described[Response](request: Message, image: MetadataImage, answer: Awaitable[Response]) -> Response:
     """Await the answer to a request, and add what it has changed to the line. `image` is from before the request."""
     describe, notes = DESCRIPTIONS.get(type(request)), _notes()
     if describe is None or notes is None:

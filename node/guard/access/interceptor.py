@@ -41,9 +41,9 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Handler | None]],
         handler_call_details: grpc.HandlerCallDetails,
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the guarded handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         return None if handler is None else guarded(handler, partial(self.log_in, handler_call_details.method))
@@ -71,9 +71,9 @@ class AccessInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Handler | None]],
         handler_call_details: grpc.HandlerCallDetails,
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the guarded handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         method = handler_call_details.method

@@ -24,7 +24,7 @@ class TokenUse(NamedTuple):
     last_ms: int
     longest_pause_ms: int = 0
 
-    def merged(self, other: "TokenUse") -> "TokenUse":
+    def merged(self, other: TokenUse) -> TokenUse:
         """Return the uses of both. The time between them is a pause."""
         between_ms = max(self.first_ms, other.first_ms) - min(self.last_ms, other.last_ms)
         pause_ms = max(self.longest_pause_ms, other.longest_pause_ms, between_ms)

@@ -61,9 +61,9 @@ class QuotaInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Handler | None]],
         handler_call_details: grpc.HandlerCallDetails,
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the handler, wrapped in a quota check if it is a unary method of Penstock's API."""
         handler = await continuation(handler_call_details)
         method = handler_call_details.method

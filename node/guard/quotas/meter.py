@@ -9,7 +9,7 @@ import types
 from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from time import perf_counter
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from penstock.node.guard.quotas.accounts import BURST_S, QuotaAccounts
 from penstock.node.guard.quotas.rules import REQUESTS, EffectiveQuota, by_address, rules_for, rules_of_address
@@ -53,7 +53,7 @@ class QuotaManager:
             self._addresses = table, by_address(table)
         return rules_of_address(self._addresses[1], ip)
 
-    def meter(self, user: str, client_id: str, caller: MeteredCaller | None = None) -> "QuotaMeter":
+    def meter(self, user: str, client_id: str, caller: MeteredCaller | None = None) -> QuotaMeter:
         """Return the meter of a client. Without `caller`, measurements do not list it."""
         return QuotaMeter(self, user, client_id, caller)
 
@@ -143,11 +143,9 @@ UNLIMITED = QuotaManager(dict)
 # ---- request time
 # Request time is the time for which a coroutine keeps the event loop busy, excluding the time that it waits.
 
-T = TypeVar("T")
-
 
 @types.coroutine
-def timed(work: Coroutine[Any, Any, T], spent: Callable[[float], object]) -> Generator[Any, Any, T]:
+def timed[T](work: Coroutine[Any, Any, T], spent: Callable[[float], object]) -> Generator[Any, Any, T]:
     """Do the work, and report the seconds of each of its steps. To be awaited."""
     sent: Any = None
     thrown: BaseException | None = None

@@ -67,7 +67,7 @@ class UsageCounters:
         """Whether the client has sent requests or bytes. Time alone may be from a request before the measurement."""
         return bool(self.requests or self.produced or self.consumed)
 
-    def add(self, other: "UsageCounters") -> None:
+    def add(self, other: UsageCounters) -> None:
         """Add the counts of `other`."""
         self.produced += other.produced
         self.consumed += other.consumed

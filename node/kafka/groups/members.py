@@ -59,9 +59,7 @@ GONE_S = 1.0
 class KafkaGroupMember:
     """A member that speaks one of Kafka's protocols. To its group it looks like the stream of a gRPC member."""
 
-    def __init__(
-        self, number: int, group_id: str, member_id: str, ended: "Callable[[KafkaGroupMember], object]"
-    ) -> None:
+    def __init__(self, number: int, group_id: str, member_id: str, ended: Callable[[KafkaGroupMember], object]) -> None:
         self.number = number
         """The number of the stream that this member stands in for."""
         self.group_id = group_id

@@ -9,7 +9,6 @@ Rule numbers refer to docs/internals/replication-rules.md.
 
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass
-from types import MappingProxyType
 from typing import NamedTuple
 
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
@@ -42,7 +41,7 @@ class MemberAssignmentView(NamedTuple):
     """The partitions that the member must give up."""
     is_whole: bool
     """Whether the member has exactly its target, both in memory and in the metadata, which a release may not reach."""
-    revoked_grants: Mapping[GroupPartition, int] = MappingProxyType({})
+    revoked_grants: Mapping[GroupPartition, int] = frozendict()
     """The generation in which each revoked partition was granted."""
     kept_number: int = 0
     """If positive, the member is told this number for now, instead of the current one."""

@@ -10,7 +10,7 @@ import struct
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from penstock.node.kafka.api import HandlerDependencies, StateKey
 from penstock.node.partitions import AppendRequest, AppendResult, Done, Partition
@@ -57,7 +57,7 @@ class BatchArrival(NamedTuple):
     connection: int
 
 
-def arrival_of(topic: str | bytes, partition: int, batch: "bytes | memoryview", connection: int) -> BatchArrival | None:
+def arrival_of(topic: str | bytes, partition: int, batch: bytes | memoryview, connection: int) -> BatchArrival | None:
     """Return what identifies a Kafka batch, which need not be valid, or None if it has no producer id."""
     if len(batch) < _STAMP_AT + _STAMP.size:
         return None
@@ -157,9 +157,6 @@ def refused_batches(services: HandlerDependencies) -> RefusedBatchTracker:
 
 REMEMBERED_PRODUCERS = 100_000
 """How many of the most recently used producers are remembered."""
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 class DuplicateBatchError(Exception):
@@ -305,7 +302,7 @@ def _next_sequence(partition: Partition, client_key: TransactionKey, present: Tr
     return 0
 
 
-def _note(entries: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+def _note[Key, Value](entries: OrderedDict[Key, Value], key: Key, value: Value) -> None:
     entries[key] = value
     entries.move_to_end(key)
     if len(entries) > REMEMBERED_PRODUCERS:

@@ -40,7 +40,7 @@ class VersionRange:
         return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
 
     @classmethod
-    def parse(cls, text: str | None) -> "VersionRange":
+    def parse(cls, text: str | None) -> VersionRange:
         """Read "3+", "3-5", "3" or "none"."""
         if not text or text == "none":
             return cls(ENDLESS, -1)

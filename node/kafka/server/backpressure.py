@@ -9,7 +9,7 @@ import contextlib
 import socket
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from penstock.node.network.in_flight_limit import QUEUE_S, SMALL_BYTES, InFlightLimit
 from penstock.node.network.stall_detector import Key
@@ -50,10 +50,7 @@ class PausableConnection(Protocol):
         ...
 
 
-R = TypeVar("R", bound=PausableConnection)
-
-
-class RequestMemoryPool(Generic[R]):
+class RequestMemoryPool[R: PausableConnection]:
     """The node's budget for bytes of requests that are unanswered or still arriving. Loop thread only."""
 
     def __init__(self, limit: int, now_s: Callable[[], float] = loop_s) -> None:

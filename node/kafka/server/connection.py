@@ -139,7 +139,7 @@ class _EndedTransport(asyncio.Transport):
 class KafkaConnection(asyncio.BufferedProtocol):
     """A connection of a Kafka client: reads requests, calls their handlers, answers in order. Loop thread only."""
 
-    def __init__(self, shared: "KafkaListenerState[KafkaConnection]", listener: ListenerView = MAIN_LISTENER) -> None:
+    def __init__(self, shared: KafkaListenerState[KafkaConnection], listener: ListenerView = MAIN_LISTENER) -> None:
         self._shared, self._listener = shared, listener
         self._frames = frames.FrameReader(shared.receive_buffer)
         self._waiting: deque[QueuedRequest] = deque()
@@ -478,7 +478,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if shared.stalled.is_active and not self._memory.is_stalled and not pending.future.done():
             self._transfer(self._awaited_by(request))
 
-    def _watch(self, caller: CallerPermissions, work: "asyncio.Future[Any]") -> None:
+    def _watch(self, caller: CallerPermissions, work: asyncio.Future[Any]) -> None:
         """End the connection if the request loses a right. The client then connects again, and is refused as usual."""
 
         def end(loss: PenstockError) -> None:
@@ -491,7 +491,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     # ---- responses
 
-    def _answered(self, pending: _PendingResponse, future: "asyncio.Future[Any]") -> None:
+    def _answered(self, pending: _PendingResponse, future: asyncio.Future[Any]) -> None:
         if future.cancelled() or self._phase is _CLOSED:
             return
         request = pending.request

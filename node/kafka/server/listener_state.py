@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from penstock.node.kafka.api import (
     HandlerDependencies,
@@ -51,10 +51,7 @@ class ListedConnection(PausableConnection, Sender, Protocol):
         ...
 
 
-C = TypeVar("C", bound=ListedConnection)
-
-
-class KafkaListenerState(Generic[C]):
+class KafkaListenerState[C: ListedConnection]:
     """The state that all connections of a listener share, including the buffer that they receive into."""
 
     def __init__(

@@ -41,7 +41,7 @@ class ResponseWriter:
         transport: asyncio.Transport,
         connection: AnsweredConnection,
         memory: Holdings,
-        blocked: "dict[ResponseWriter, None]",
+        blocked: dict[ResponseWriter, None],
     ) -> None:
         """`blocked` has the writers whose responses count in `memory`. Its first has made no progress for longest."""
         self._transport, self.connection, self._memory, self._blocked = transport, connection, memory, blocked

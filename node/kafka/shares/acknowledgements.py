@@ -4,7 +4,7 @@ Penstock implements a share group as a *queue*. A *job* is one of its records, a
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.node.coordinators.queue.messages import (
     AGAIN,
@@ -28,7 +28,7 @@ GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 ACTIONS = {GAP: UNTOUCHED, ACCEPT: DONE, RELEASE: AGAIN, REJECT: GIVE_UP, RENEW: EXTEND}
 """Only offsets with records are acquired, so a gap is a record that the client has not handed to its program."""
 
-AcknowledgedRange: TypeAlias = tuple[int, int, Sequence[int]]
+type AcknowledgedRange = tuple[int, int, Sequence[int]]
 """The first offset, the last offset, and the acknowledge types: one for the whole range, or one for each offset."""
 
 

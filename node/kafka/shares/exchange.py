@@ -15,7 +15,7 @@ Invariants:
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.node.coordinators.queue.messages import (
     ANSWER_BYTES,
@@ -58,7 +58,6 @@ TAKE_TIMEOUT_S = 4.0
 PAUSE_S = 0.1
 """The minimum duration of a fetch that fails or is throttled, because clients retry at once."""
 
-Result = TypeVar("Result")
 _SESSIONS = StateKey[ShareSessions]()
 _UNAWAITED = StateKey[set[asyncio.Task[Any]]]()  # the tasks of `_unawaited`
 _HAS_FETCHED = StateKey[bool]()  # whether a connection has carried a ShareFetch
@@ -258,7 +257,7 @@ class ShareExchange:
         self._sessions.note_sent(self._session, response.jobs, response.lease, response.lease_ms)
         charge_fetched(self._context, sum(job.size for job in response.jobs))
 
-    async def _put_back_after(self, work: "asyncio.Task[WorkerResponse]") -> None:
+    async def _put_back_after(self, work: asyncio.Task[WorkerResponse]) -> None:
         with contextlib.suppress(PenstockError):
             await self._put_back(await work)
 
@@ -269,7 +268,7 @@ class ShareExchange:
             with contextlib.suppress(PenstockError):
                 await self._work(self._call._replace(settlements=releases))
 
-    def _unawaited(self, work: Coroutine[Any, Any, Result]) -> "asyncio.Task[Result]":
+    def _unawaited[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Start a task that outlives the connection, and keep a reference to it: the loop's own is weak."""
         tasks, task = self._services.state.get_or_create(_UNAWAITED, set), asyncio.create_task(work)
         tasks.add(task)

@@ -5,7 +5,6 @@ Penstock implements a share group as a *queue*. A *job* is one of its records, a
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from penstock.node.coordinators.queue.messages import ANSWER_BYTES, Job, TopicPartition
 from penstock.node.kafka.api import KafkaApi, RequestContext
@@ -33,7 +32,6 @@ _OPENS_ANEW = frozenset({ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SH
 """Errors that make a client open a new session. After any other, an immediate retry would fail in the same way."""
 _NO_LEADER = LeaderHint(-1, -1)
 
-Data = TypeVar("Data")
 SHORT_WAIT_S = 1.0
 """The longest wait of a request when the memory for long polls is full."""
 
@@ -122,7 +120,7 @@ def _fetched(request: ShareRequest, exchange: ShareExchange, image: MetadataImag
     return fetching.ShareFetchResponse(0, ErrorCode.NONE, None, exchange.lease_ms, topics, nodes)
 
 
-def _by_topic(results: Mapping[TopicPartition, Data]) -> Iterable[tuple[bytes, Sequence[Data]]]:
+def _by_topic[Data](results: Mapping[TopicPartition, Data]) -> Iterable[tuple[bytes, Sequence[Data]]]:
     topics: dict[bytes, list[Data]] = {}
     for (topic_id, _), data in results.items():
         topics.setdefault(topic_id, []).append(data)

@@ -7,7 +7,7 @@ membership.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.node.kafka.connection_order import StaleConnectionFence
 from penstock.protocol.errors import PenstockError
@@ -24,7 +24,7 @@ MAX_MEMBERS = 20_000
 MAX_SUBSCRIPTIONS = 200_000
 """The maximum number of member-topic pairs. Both limits apply to all share groups of a node together."""
 
-ShareAssignment: TypeAlias = tuple[tuple[bytes, int], ...]
+type ShareAssignment = tuple[tuple[bytes, int], ...]
 """Topic ids, each with its number of partitions."""
 
 

@@ -14,7 +14,7 @@ Rule numbers refer to docs/internals/replication-rules.md.
 import hashlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.node.coordinators.queue.messages import AGAIN, EXTEND, Job, Settlement, TopicPartition
 from penstock.node.guard.access.identity import ANONYMOUS_USER
@@ -42,7 +42,7 @@ EVICTABLE_MS = 60_000
 """In a full node, a session that has been unused for this long is evicted for a new one."""
 SWEEP_MS = 10_000
 
-JobPosition: TypeAlias = tuple[bytes, int, int]
+type JobPosition = tuple[bytes, int, int]
 """Topic id, partition, offset."""
 
 

@@ -27,9 +27,9 @@ class GrpcRequestCounter(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Handler | None]],
         handler_call_details: grpc.HandlerCallDetails,
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the counted handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         method = handler_call_details.method

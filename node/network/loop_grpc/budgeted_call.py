@@ -338,7 +338,7 @@ class BudgetedCall(ServedCall):
 
     # ---- a response
 
-    def reserve_response(self, size: int) -> "asyncio.Future[None] | None":
+    def reserve_response(self, size: int) -> asyncio.Future[None] | None:
         """Reserve memory for a response of about this size. Return None if it is granted, or else a future to await."""
         self._is_counted = True
         granted = self._memory.responses.reserve(self, RESPONSE_COPIES * size)

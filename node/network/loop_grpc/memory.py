@@ -120,7 +120,7 @@ class ReservationPool:
         self._served_bytes = 0  # the queue position that was served last; a new waiter starts from there
         self._arrivals = itertools.count()
 
-    def reserve(self, call: Call, size: int) -> "asyncio.Future[None] | None":
+    def reserve(self, call: Call, size: int) -> asyncio.Future[None] | None:
         """Return None if the bytes are reserved now, or else a future that is done then. Cancel it to give up."""
         if self.used < self.limit:
             self._set(call, size)

@@ -78,7 +78,7 @@ class QuietPort(NamedTuple):
     """What the quiet connections of a server share."""
 
     budget: NodeBudget
-    connections: set["QuietConnection"]
+    connections: set[QuietConnection]
     settings: bytes
     """The frames with which each session of the server begins."""
     patience_s: float

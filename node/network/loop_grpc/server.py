@@ -188,7 +188,7 @@ class LoopServer(grpc.aio.Server):
         else:
             raise ConnectionRefusedError("it uses no TLS")
 
-    def _connect(self, *, is_secure: bool = False) -> "QuietConnection | _ServerConnection":
+    def _connect(self, *, is_secure: bool = False) -> QuietConnection | _ServerConnection:
         if self.admission.budget.most_quiet and self.is_serving:
             return QuietConnection(self._quiet_port, partial(self._take_first_call, is_secure))
         return _ServerConnection(self, is_secure=is_secure)
@@ -267,12 +267,12 @@ class LoopServer(grpc.aio.Server):
         return False
 
 
-async def _wait(futures: Iterable["asyncio.Future[None]"], timeout_s: float) -> None:
+async def _wait(futures: Iterable[asyncio.Future[None]], timeout_s: float) -> None:
     if pending := set(futures):
         await asyncio.wait(pending, timeout=timeout_s)
 
 
-def _call_if_alive(method: "WeakMethod[Callable[[], None]]") -> None:
+def _call_if_alive(method: WeakMethod[Callable[[], None]]) -> None:
     if (alive := method()) is not None:
         alive()
 
@@ -573,7 +573,7 @@ class _ServerConnection(Http2Connection[ServerSession]):
                 bytes_to_free -= size
                 call.refuse_overloaded("this node holds too many bytes of requests")
 
-    def _on_handler_end(self, task: "asyncio.Task[None]") -> None:
+    def _on_handler_end(self, task: asyncio.Task[None]) -> None:
         self._handler_count -= 1
         self._server.handlers.discard(task)
         if task.cancelled():

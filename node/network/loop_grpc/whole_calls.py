@@ -82,7 +82,7 @@ class WholeCall:
     )
 
     def __init__(
-        self, calls: "WholeCalls", connection: Any, number: int, headers: AdmittedHeaders, timeout_s: float | None
+        self, calls: WholeCalls, connection: Any, number: int, headers: AdmittedHeaders, timeout_s: float | None
     ) -> None:
         """`connection` is one of LoopServer."""
         self._calls, self._connection, self._number, self._headers = calls, connection, number, headers

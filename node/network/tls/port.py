@@ -258,7 +258,7 @@ async def _readable(connection: socket.socket) -> None:
             loop.remove_reader(connection)
 
 
-def _set(readable: "asyncio.Future[None]") -> None:
+def _set(readable: asyncio.Future[None]) -> None:
     if not readable.done():
         readable.set_result(None)
 

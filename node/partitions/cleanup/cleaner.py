@@ -73,7 +73,7 @@ class RetentionClock(NamedTuple):
     @classmethod
     def judged_by(
         cls, trust: ClockSkewDetector, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]
-    ) -> "RetentionClock":
+    ) -> RetentionClock:
         """Return the wall clock of a node, from its machine's clocks."""
 
         def is_trusted() -> bool:

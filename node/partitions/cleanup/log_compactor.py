@@ -22,7 +22,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.node.partitions import Partition
@@ -52,7 +52,6 @@ from penstock.storage.changes import from_offset
 from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
 
-Found = TypeVar("Found")
 LOG = logging.getLogger("penstock.node.partitions.cleanup.log_compactor")
 
 MAX_FRAME_BYTES = 1 << 30
@@ -558,7 +557,7 @@ def _end_offset(partition: Partition) -> int:
     return end if limit is None else min(end, limit)
 
 
-async def _read(log: Log, read: Callable[[Log], Found]) -> Found:
+async def _read[Found](log: Log, read: Callable[[Log], Found]) -> Found:
     """Read a log in a thread. Raises StorageError, also if the read hangs."""
     found = await in_thread_for_each(Work.LOG_SIZES, {log.key: partial(read, log)})
     if not found:

@@ -81,15 +81,15 @@ class IndexHost(Protocol):
     limits: IndexLimits
     read_cold: Callable[[Log, int, int, int], Awaitable[list[LogBatch]]]
 
-    def schedule(self, index: "KeyIndex", *, is_urgent: bool) -> None:
+    def schedule(self, index: KeyIndex, *, is_urgent: bool) -> None:
         """Call `step` soon."""
         ...
 
-    def schedule_later(self, index: "KeyIndex") -> None:
+    def schedule_later(self, index: KeyIndex) -> None:
         """Call `step` in a few seconds."""
         ...
 
-    def on_change(self, index: "KeyIndex") -> None:
+    def on_change(self, index: KeyIndex) -> None:
         """The index has other entries or runs."""
         ...
 

@@ -400,7 +400,7 @@ class KeyIndexer:
             if (index := self._indexes.get(key)) is not None and index.entries is None:
                 self.schedule(index, is_urgent=index.is_awaited)
 
-    async def _remove_files(self, removal: "_Removal") -> None:
+    async def _remove_files(self, removal: _Removal) -> None:
         try:
             await in_thread(Work.KEY_FILES, removal.perform, self.files.folder, key=removal.key)
         except OSError as error:

@@ -43,7 +43,7 @@ class RepairedLog(NamedTuple):
     """Like `CompactionStage.applied_below`, but only for the part of the log before the next batch to be replaced."""
 
     @classmethod
-    def at(cls, state: LogState, start: int) -> "RepairedLog":
+    def at(cls, state: LogState, start: int) -> RepairedLog:
         """Return a log of which the batches from `start` on are to be replaced."""
         stage = CompactionStage(state.cleaned_offset, state.tombstones_below)
         return cls(stage, EVERYTHING if start <= state.first_offset else stage.applied_below)
@@ -56,7 +56,7 @@ class RepairedLog(NamedTuple):
             return Mismatch.AHEAD
         return None
 
-    def after(self, source: CompactionStage, start: int, end: int) -> "RepairedLog":
+    def after(self, source: CompactionStage, start: int, end: int) -> RepairedLog:
         """Return the log with the source's batches of [start, end)."""
         cleaned, tombstones_below = self.stage
         if source.tombstones_below > start and self.mismatch(source, start, end) is None:

@@ -124,7 +124,7 @@ class ReplicaFetcher:
         elif self._connected:
             self._connect(replica)
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._dependencies.fatal(error)
 
@@ -322,7 +322,7 @@ class ReplicaFetcher:
             await asyncio.sleep(KEEPALIVE_S)
             self._changed.set()
 
-    def _writer_ended(self, task: "asyncio.Task[None]") -> None:
+    def _writer_ended(self, task: asyncio.Task[None]) -> None:
         """Report programming errors. A broken stream is handled by the reader."""
         error = None if task.cancelled() else task.exception()
         if error is not None and not isinstance(error, grpc.aio.AioRpcError | asyncio.InvalidStateError):

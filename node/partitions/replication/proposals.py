@@ -59,7 +59,7 @@ class AlterPartitionManager:
             self._task = asyncio.create_task(self._run())
             self._task.add_done_callback(self._ended)
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._fatal(error)
 

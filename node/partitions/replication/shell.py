@@ -13,7 +13,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.node.partitions.replication.events import (
@@ -77,8 +77,6 @@ from penstock.storage.errors import AppendFailedError
 
 LOG = logging.getLogger("penstock.node.partitions.replication.shell")
 
-ReplicaT_contra = TypeVar("ReplicaT_contra", contravariant=True)
-"""The type of the shell, which passes itself to its dependencies."""
 MAX_RETENTION_PAUSE_MS = 600_000
 AppendOutcome = tuple[Append, Log | None, StorageError | None]
 """The Outcome of an Append."""
@@ -144,7 +142,7 @@ class FetchSender(Protocol):
         ...
 
 
-class ReplicaDependencies(Protocol[ReplicaT_contra]):
+class ReplicaDependencies[ReplicaT](Protocol):
     """The part of the node that a replica needs."""
 
     node_id: int
@@ -184,21 +182,19 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
         """Return the weakest v1.Durability of these nodes."""
         ...
 
-    def propose(self, replica: ReplicaT_contra, proposal: IsrProposal) -> None:
+    def propose(self, replica: ReplicaT, proposal: IsrProposal) -> None:
         """Send an ISR change to the controller, repeatedly, until it is applied or refused."""
         ...
 
-    def resign(self, replica: ReplicaT_contra, leader_epoch: int) -> None:
+    def resign(self, replica: ReplicaT, leader_epoch: int) -> None:
         """Ask the controller to elect another leader."""
         ...
 
-    def follow(self, replica: ReplicaT_contra, leader: int) -> None:
+    def follow(self, replica: ReplicaT, leader: int) -> None:
         """Open a session for the replica in the stream to `leader`."""
         ...
 
-    def leave(
-        self, replica: ReplicaT_contra, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False
-    ) -> None:
+    def leave(self, replica: ReplicaT, session: ReplicaSessionKey, *, retry: bool, at_once: bool = False) -> None:
         """End the session. With `retry`, open a new one, after a pause unless `at_once`."""
         ...
 
@@ -323,7 +319,7 @@ class ReplicaShell:
     core_type: type[ReplicaCore] = ReplicaCore
 
     def __init__(
-        self, key: PartitionKey, dependencies: "ReplicaDependencies[ReplicaShell]", owner: ReplicaListener
+        self, key: PartitionKey, dependencies: ReplicaDependencies[ReplicaShell], owner: ReplicaListener
     ) -> None:
         self.key = key
         self.node_id = dependencies.node_id
@@ -815,7 +811,7 @@ class ReplicaShell:
         """
         return await self._dependencies.read_decided(self._log(), start, end, max_bytes)
 
-    _HANDLERS: ClassVar[dict[type[Output], Callable[["ReplicaShell", Any], None]]] = {
+    _HANDLERS: ClassVar[dict[type[Output], Callable[[ReplicaShell, Any], None]]] = {
         WatermarkAdvanced: _advance,
         StartReplicating: lambda self, out: self._to_slot(out, lambda slot: slot.wake()),
         SendDivergingEpoch: lambda self, out: self._to_slot(

@@ -225,7 +225,7 @@ class ReplicationServerDependencies(Protocol):
 class FollowerSession:
     """The slot of one partition in the stream to a follower, for one session."""
 
-    def __init__(self, stream: "FollowerStream", replica: ReplicaShell, session: ReplicaSessionKey) -> None:
+    def __init__(self, stream: FollowerStream, replica: ReplicaShell, session: ReplicaSessionKey) -> None:
         self.follower = stream.node_id
         self.session = session
         self.replica = replica
@@ -351,7 +351,7 @@ class FollowerStream:
         while (request := await self._context.read()) is not grpc.aio.EOF:
             self._take(*request)
 
-    def _note_end(self, part: "asyncio.Task[Any]") -> None:
+    def _note_end(self, part: asyncio.Task[Any]) -> None:
         error = None if part.cancelled() else part.exception()
         if error is not None:
             LOG.info("the stream to follower node %d broke: %s", self.node_id, error, exc_info=error)

@@ -29,7 +29,7 @@ class TailCacheBudget:
         self._used = 0
         self._order: deque[tuple[LogTailCache, int]] = deque()
 
-    def added(self, tail: "LogTailCache", base_offset: int, size: int) -> None:
+    def added(self, tail: LogTailCache, base_offset: int, size: int) -> None:
         """Account for a batch that was added to a tail, and evict old ones if necessary."""
         self._order.append((tail, base_offset))
         self._used += size

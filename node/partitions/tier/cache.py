@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.backup.errors import BackupError, DamagedObjectError
 from penstock.backup.locations.object_store import ObjectStore
@@ -35,11 +35,10 @@ DIRECTORY_BYTES = 32 * 1024 * 1024
 HELD_SHARE = 0.75
 """The share of the limit that may be held for readers. The rest is for searches and single reads."""
 
-Value = TypeVar("Value")
 Wake = Callable[[], None]
 
 
-class Part(NamedTuple, Generic[Value]):
+class Part[Value](NamedTuple):
     """A byte range of an object, and its parser. `parse` returns the value and the memory that the value takes."""
 
     path: str
@@ -54,7 +53,7 @@ class Part(NamedTuple, Generic[Value]):
 class _Load:
     """A part that is being loaded, is loaded, or has failed."""
 
-    pool: "_Pool"
+    pool: _Pool
     size: int
     reader: Hashable | None
     """The reader for which the part is held, if any."""
@@ -115,7 +114,7 @@ class TierCache:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def get(self, part: Part[Value], wake: Wake | None, reader: Hashable | None = None) -> Value | None:
+    def get[Value](self, part: Part[Value], wake: Wake | None, reader: Hashable | None = None) -> Value | None:
         """Return a part if it is loaded. Otherwise `wake` is called when it is worth asking again.
 
         With `reader`, a part that must be loaded is held until `release`. Raises BackupError if its load has failed.

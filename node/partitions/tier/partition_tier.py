@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, Callable, Hashable, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import islice, takewhile
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from penstock.backup.errors import BackupError
 from penstock.backup.formats import tier_format
@@ -56,8 +56,6 @@ ANSWERS = 32
 FIRST_SEGMENTS = 32
 """How many segments from the start of a partition on are kept in memory for retention."""
 NO_POINTER, NO_INDEX = TierPointer(), TierIndex()
-
-Found = TypeVar("Found")
 
 
 class TierFailure(NamedTuple):
@@ -278,7 +276,7 @@ class PartitionTier:
         except BackupError:  # the reader gets the error when it reaches this block
             return
 
-    def _block_at(self, offset: int, wake: Wake | None) -> "_FoundBlock | None":
+    def _block_at(self, offset: int, wake: Wake | None) -> _FoundBlock | None:
         """Find the block with this offset. Return None while its index or table is loading. Raises BackupError."""
         entry = self._segment_at(offset, wake)
         blocks = None if entry is None else self._blocks(entry, wake)
@@ -396,7 +394,7 @@ class PartitionTier:
         text = f"partition {self._shell.name}: offset {offset} cannot be read from the tier now: {error}"
         return PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
 
-    async def _until(self, attempt: Callable[[Wake], Found | None]) -> Found:
+    async def _until[Found](self, attempt: Callable[[Wake], Found | None]) -> Found:
         """Repeat `attempt` at each wake-up until it has a result. Raises BackupError after WAIT_S, and NOT_LEADER."""
         woken, began_s = asyncio.Event(), loop_s()
         deadline_s = began_s + (0 if self._cache.is_silent else WAIT_S)

@@ -112,7 +112,7 @@ class LeaderKeyReader:
         await self._confirmer.finish(confirmation)
         return answer.response.SerializeToString()
 
-    async def _search(self, searches: Iterator[_Search], answer: "_Answer") -> None:
+    async def _search(self, searches: Iterator[_Search], answer: _Answer) -> None:
         for lookup, positions in searches:
             keys = [answer.keys[position] for position in positions]
             found = await lookup.latest_of_all(keys)

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -43,11 +43,8 @@ WORK, SUMMARIZE = "QueueWork", "SummarizeQueues"
 _MOVING = COORDINATOR_MOVES | {Reason.METADATA_BEHIND}
 """The errors after which a call is retried, for up to MOVING_S: the coordinator is moving to another node."""
 
-Request = TypeVar("Request", bound=Message)
-Response = TypeVar("Response", bound=Message)
 
-
-class QueueMethod(Generic[Request, Response]):
+class QueueMethod[Request: Message, Response: Message]:
     """A call for the coordinator of the queue that its request names."""
 
     def __init__(
@@ -169,7 +166,9 @@ class QueueRouter:
         for task in self._putting_back:
             task.cancel()
 
-    async def call(self, method: QueueMethod[Request, Response], request: Request, timeout_s: float) -> Response:
+    async def call[Request: Message, Response: Message](
+        self, method: QueueMethod[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
         """Let the coordinator answer an operator. Raises UNKNOWN_QUEUE."""
         name: str = request.queue  # type: ignore[attr-defined]  # each of these requests has it
         self.info(name)
@@ -183,7 +182,9 @@ class QueueRouter:
 
         return await self._forwarder.retry(once, loop_s() + min(MOVING_S, 0.9 * timeout_s), _MOVING, method.effect)
 
-    async def _handle(self, method: QueueMethod[Any, Response], request: Any, timeout_s: float) -> Response:
+    async def _handle[Response: Message](
+        self, method: QueueMethod[Any, Response], request: Any, timeout_s: float
+    ) -> Response:
         """Handle a call on this node.
 
         If the call can turn finished records into jobs again, read from each partition afterwards. A topic that

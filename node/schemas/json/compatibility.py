@@ -7,7 +7,6 @@ It tries to prove the goal "every value of the writer fits the reader". `rules.n
 from collections import deque
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from penstock.node.schemas.format import CompatibilityProblem
 from penstock.node.schemas.json.facts import JsonConstraintCache
@@ -25,7 +24,7 @@ from penstock.node.schemas.json.rules import FitsSchemaGoal, Goal, NoSuchValueGo
 MAX_STEPS = 100_000
 """The most goals that a comparison visits. Schemas with hundreds of types need some thousands."""
 
-_Key: TypeAlias = tuple[object, ...]
+type _Key = tuple[object, ...]
 _NEVER = -1
 
 

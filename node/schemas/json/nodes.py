@@ -7,12 +7,11 @@ node if it is valid by that subschema.
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
-from typing import TypeAlias
 
 KINDS = frozenset(("null", "boolean", "integer", "fraction", "string", "array", "object"))
 """The kinds of values. A `number` is an integer or a fraction."""
 
-Bound: TypeAlias = tuple[Fraction, bool]
+type Bound = tuple[Fraction, bool]
 """The least value, and whether it is excluded. A greater tuple is a narrower bound."""
 
 
@@ -20,8 +19,8 @@ Bound: TypeAlias = tuple[Fraction, bool]
 class JsonSchemaBranch:
     """One case of a JsonSchemaChoice: the value fits all schemas in `fits`, and none in `fails`."""
 
-    fits: Sequence["JsonSchemaNode"]
-    fails: Sequence["JsonSchemaNode"] = ()
+    fits: Sequence[JsonSchemaNode]
+    fails: Sequence[JsonSchemaNode] = ()
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -52,36 +51,36 @@ class JsonSchemaNode:
     texts: frozenset[tuple[str, str]] = frozenset()
     """Patterns, formats and encodings: keyword and text."""
 
-    prefix: Sequence["JsonSchemaNode"] = ()
-    rest: "JsonSchemaNode | None" = None
+    prefix: Sequence[JsonSchemaNode] = ()
+    rest: JsonSchemaNode | None = None
     """The schema of the items after the prefix."""
     min_items: int = 0
     max_items: int | None = None
     unique: bool = False
-    contains: "tuple[JsonSchemaNode, int, int | None] | None" = None
+    contains: tuple[JsonSchemaNode, int, int | None] | None = None
     """The schema, and how many items at least and at most fit it."""
 
-    properties: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
-    patterns: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
+    properties: Mapping[str, JsonSchemaNode] = field(default_factory=dict)
+    patterns: Mapping[str, JsonSchemaNode] = field(default_factory=dict)
     """The schemas of `patternProperties`, keyed by the text of the regular expression, which is never run."""
-    additional: "JsonSchemaNode | None" = None
-    names: "JsonSchemaNode | None" = None
+    additional: JsonSchemaNode | None = None
+    names: JsonSchemaNode | None = None
     required: frozenset[str] = frozenset()
     min_properties: int = 0
     max_properties: int | None = None
     dependent_required: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    dependent_schemas: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
+    dependent_schemas: Mapping[str, JsonSchemaNode] = field(default_factory=dict)
 
     only_combines: bool = False
     """Whether the node demands nothing beyond the fields below."""
-    all_of: Sequence["JsonSchemaNode"] = ()
+    all_of: Sequence[JsonSchemaNode] = ()
     """The schemas of `allOf`, and the target of `$ref`."""
     groups: Sequence[JsonSchemaChoice] = ()
-    excluded: Sequence["JsonSchemaNode"] = ()
+    excluded: Sequence[JsonSchemaNode] = ()
     """The schemas of `not`."""
-    unevaluated_items: "JsonSchemaNode | None" = None
-    unevaluated_properties: "JsonSchemaNode | None" = None
-    unjudged: "Mapping[str, JsonSchemaNode]" = field(default_factory=dict)
+    unevaluated_items: JsonSchemaNode | None = None
+    unevaluated_properties: JsonSchemaNode | None = None
+    unjudged: Mapping[str, JsonSchemaNode] = field(default_factory=dict)
     """By keyword, the subschemas whose effect depends on their context. They can only be compared for equality."""
 
 

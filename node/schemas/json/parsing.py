@@ -9,7 +9,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fractions import Fraction
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import urljoin
 
 from referencing import Registry
@@ -194,7 +194,7 @@ def exactly(value: object) -> JsonSchemaNode:
 MAX_NODES = 100_000
 """The maximum number of subschemas in a schema, including those that it uses of its references."""
 
-_Resolver: TypeAlias = Any  # referencing.Resolver, whose type says nothing about schemas
+type _Resolver = Any  # referencing.Resolver, whose type says nothing about schemas
 
 
 class JsonSchemaParser:

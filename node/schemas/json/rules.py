@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields
 from fractions import Fraction
 from math import floor
-from typing import TypeAlias
 
 from penstock.node.schemas.json.facts import JsonConstraintCache, JsonValueConstraints, matches
 from penstock.node.schemas.json.nodes import (
@@ -75,7 +74,7 @@ class SameSchemaGoal:
         return "same", id(self.one), id(self.other)
 
 
-Goal: TypeAlias = FitsSchemaGoal | NoSuchValueGoal | SameSchemaGoal
+type Goal = FitsSchemaGoal | NoSuchValueGoal | SameSchemaGoal
 
 
 @dataclass(frozen=True, eq=False, slots=True)

@@ -267,7 +267,7 @@ class ClusterService(services.ClusterServiceServicer):
         client: ControllerClient,
         quotas: QuotaManager,
         health: Callable[[], Awaitable[pb.GetHealthResponse]],
-        undraining: "UndrainBrokerHandler",
+        undraining: UndrainBrokerHandler,
         faults: Callable[[], KnownFaults | None],
         restarts: RestartReservations,
         scrubber: Scrubber,

@@ -158,7 +158,7 @@ async def _next_records(
     behind: Sequence[_LaggingPartition],
     leaders: LeaderOffsetFetcher,
     timeout_s: float,
-    isolation: "common_pb2.Isolation.ValueType",
+    isolation: common_pb2.Isolation.ValueType,
 ) -> list[tuple[_LaggingPartition, OffsetOrError]]:
     places = [(one.row.topic_id, one.row.partition, one.position) for one in behind]
     distinct = list(dict.fromkeys(places))

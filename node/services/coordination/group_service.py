@@ -179,7 +179,7 @@ async def _targets(
     committed: Mapping[GroupPartition, pb.CommittedOffset],
     leaders: LeaderOffsetFetcher,
     timeout_s: float,
-) -> dict[GroupPartition, "int | PenstockError"]:
+) -> dict[GroupPartition, int | PenstockError]:
     """Return the new offset of each partition, or the error."""
     partitions = sorted(chosen)
     to = request.WhichOneof("to")
@@ -195,7 +195,7 @@ async def _targets(
 
 async def _bounds(
     partitions: Sequence[GroupPartition], leaders: LeaderOffsetFetcher, timeout_s: float
-) -> dict[GroupPartition, "_LogOffsetBounds | PenstockError"]:
+) -> dict[GroupPartition, _LogOffsetBounds | PenstockError]:
     queries = [
         query_of(*partition, **position)
         for partition in partitions
@@ -214,8 +214,8 @@ async def _bounds(
 
 
 def _within(
-    request: pb.ResetOffsetsRequest, bounds: "_LogOffsetBounds | PenstockError", old_commit: pb.CommittedOffset | None
-) -> "int | PenstockError":
+    request: pb.ResetOffsetsRequest, bounds: _LogOffsetBounds | PenstockError, old_commit: pb.CommittedOffset | None
+) -> int | PenstockError:
     """Return the requested offset, which must be in the log, or the shifted one, limited to the log."""
     if isinstance(bounds, PenstockError):
         return bounds
@@ -235,7 +235,7 @@ def _within(
 
 
 async def _commit(
-    group_id: str, targets: dict[GroupPartition, "int | PenstockError"], coordinator: GroupCoordinator
+    group_id: str, targets: dict[GroupPartition, int | PenstockError], coordinator: GroupCoordinator
 ) -> None:
     """Commit the new offsets. If a commit fails, its error replaces the offset."""
     moved = {partition: target for partition, target in targets.items() if not isinstance(target, PenstockError)}

@@ -170,7 +170,7 @@ class MirrorService:
         """Return the calls that other nodes forward."""
         return grpc.method_handlers_generic_handler(SERVICE, self._routed())
 
-    def _routed(self) -> "dict[str, grpc.RpcMethodHandler[Message, Message]]":
+    def _routed(self) -> dict[str, grpc.RpcMethodHandler[Message, Message]]:
         unary = grpc.unary_unary_rpc_method_handler
         return {
             _COPY_OFFSETS.name: unary(self.copy_offsets, pb.CopyOffsetsRequest.FromString, _serialized),

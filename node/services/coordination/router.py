@@ -4,7 +4,7 @@ A call is forwarded at most once: a forwarded call is answered by the receiving 
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import grpc
 from google.protobuf.message import Message
@@ -28,10 +28,6 @@ NEWS_S = 0.5
 """How long to wait to learn that another node has created the internal topic. Without that topic, every group or
 transactional id is unknown."""
 
-Response = TypeVar("Response", bound=Message)
-Coordinator = TypeVar("Coordinator")
-Found_co = TypeVar("Found_co", covariant=True)
-
 
 class CoordinatorRpcSpec(NamedTuple):
     """A unary call of the service, and how to treat it."""
@@ -42,10 +38,10 @@ class CoordinatorRpcSpec(NamedTuple):
     """Whether the call may be the cluster's first one, which creates the internal topic."""
 
 
-class LocalCoordinatorLookup(Protocol[Found_co]):
+class LocalCoordinatorLookup[Found](Protocol):
     """The coordinators of this node."""
 
-    def find(self, coordinated_id: str, /) -> Found_co:
+    def find(self, coordinated_id: str, /) -> Found:
         """Return the coordinator of a group or transactional id.
 
         Raises NOT_COORDINATOR if it is on another node, whose id is in the metadata as `coordinator`.
@@ -61,7 +57,7 @@ class LocalCoordinatorLookup(Protocol[Found_co]):
         ...
 
 
-class CoordinatorRequestRouter(Generic[Coordinator]):
+class CoordinatorRequestRouter[Coordinator]:
     """The router of a service's calls to their coordinators.
 
     `id_of` returns the group or transactional id of a request, and `stub_of` the service's stub for a channel.
@@ -81,7 +77,7 @@ class CoordinatorRequestRouter(Generic[Coordinator]):
         self._stub_of = stub_of
         self._forwarder = forwarder
 
-    async def answer(
+    async def answer[Response: Message](
         self,
         rpc: CoordinatorRpcSpec,
         request: Any,

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 
@@ -39,7 +39,7 @@ ACCESS_MS = 10_000
 """How often the controller asks the other nodes about their access control, for its metrics and its log."""
 
 
-Context: TypeAlias = grpc.aio.ServicerContext[Any, Any]
+type Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):

@@ -5,7 +5,6 @@ of the mirrors' states. No IO and no clock. The topics are checked in rounds, so
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeAlias
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.guard.access.service_logins import MAY_REFUSE_MIRROR, REFUSES_MIRROR
@@ -30,7 +29,7 @@ NAMED_TOPICS = 3
 TOPIC_ITEMS = 5
 """The work that a topic costs besides its partitions, in the units of LoopWorkBudget."""
 
-Describe: TypeAlias = Callable[[TopicInfo], pb.MirroredTopic]
+type Describe = Callable[[TopicInfo], pb.MirroredTopic]
 
 
 class MirrorHealthMonitor:

@@ -36,7 +36,7 @@ class Backlog(NamedTuple):
     is_growing: bool = False
     """Whether the size has risen, and not fallen since. So a pause of the producers changes nothing."""
 
-    def then(self, size: int, age_s: float) -> "Backlog":
+    def then(self, size: int, age_s: float) -> Backlog:
         """Return the backlog after another measurement."""
         return Backlog(size, age_s, size > self.size or (self.is_growing and size == self.size))
 

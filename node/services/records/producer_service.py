@@ -424,7 +424,7 @@ class ProduceStreamHandler:
             )
             return
 
-        def ended(task: "asyncio.Task[_Outcome]") -> None:
+        def ended(task: asyncio.Task[_Outcome]) -> None:
             self._requests.discard(task)
             failure = "the stream has ended" if task.cancelled() else task.exception()
             if isinstance(failure, BaseException):

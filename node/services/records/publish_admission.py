@@ -45,7 +45,7 @@ class _AdmittedCall(PublishCall):
 
     __slots__ = ("_admissions", "_grant", "_listed", "_size")
 
-    def __init__(self, admissions: "PublishAdmissions", listed: ListedCall, grant: _Grant | None, size: int) -> None:
+    def __init__(self, admissions: PublishAdmissions, listed: ListedCall, grant: _Grant | None, size: int) -> None:
         PublishCall.__init__(self)
         self._admissions, self._listed, self._grant, self._size = admissions, listed, grant, size
 

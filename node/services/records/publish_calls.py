@@ -170,7 +170,7 @@ class AwaitedCall(PublishCall):
             for part in self.parts:
                 part.deadline = deadline
 
-    async def _wait_in_queue(self, admitted: "asyncio.Future[bool]", deadline: float) -> None:
+    async def _wait_in_queue(self, admitted: asyncio.Future[bool], deadline: float) -> None:
         """Meanwhile gRPC leaves large calls for the same topic unread, which is the backpressure on unary calls."""
         head = pb.PublishRequest(topic=self.parts[0].topic.name).SerializeToString()
         with nullcontext() if self._served is None else self._served.holding_back(head):

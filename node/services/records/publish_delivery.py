@@ -8,7 +8,7 @@ Loop thread only.
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -54,7 +54,6 @@ LEADERLESS_PAUSE_S = 2.0
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 _IDEMPOTENT, _UNREPEATABLE = Effect.IDEMPOTENT, Effect.UNREPEATABLE  # members of enums are slow to look up
 
-Result = TypeVar("Result")
 OnOutcome = Callable[[BatchOutcome], None]
 
 
@@ -64,7 +63,9 @@ class Waits:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def run(self, step: Callable[[], Awaitable[Result]], done: Callable[[Result | PenstockError], None]) -> Stop:
+    def run[Result](
+        self, step: Callable[[], Awaitable[Result]], done: Callable[[Result | PenstockError], None]
+    ) -> Stop:
         """Run a step, and pass its result or error to `done`, unless it is stopped."""
         task = asyncio.get_running_loop().create_task(_report(step, done))
         self._tasks.add(task)
@@ -78,7 +79,9 @@ class Waits:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-async def _report(step: Callable[[], Awaitable[Result]], done: Callable[[Result | PenstockError], None]) -> None:
+async def _report[Result](
+    step: Callable[[], Awaitable[Result]], done: Callable[[Result | PenstockError], None]
+) -> None:
     outcome: Result | PenstockError
     try:
         outcome = await step()
@@ -301,6 +304,6 @@ def time_left_s(deadline: float) -> float:
     return left_s
 
 
-def _settle(future: "asyncio.Future[AppendResult | PenstockError]", outcome: AppendResult | PenstockError) -> None:
+def _settle(future: asyncio.Future[AppendResult | PenstockError], outcome: AppendResult | PenstockError) -> None:
     if not future.done():  # else the caller has left
         future.set_result(outcome)

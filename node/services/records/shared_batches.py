@@ -50,10 +50,10 @@ class PartCaller(Protocol):
     They must not make another part leave.
     """
 
-    def placed(self, part: "PublishPart", offset: int, is_duplicate: bool) -> None:
+    def placed(self, part: PublishPart, offset: int, is_duplicate: bool) -> None:
         """The part's records are committed, from this offset on."""
 
-    def failed(self, part: "PublishPart", error: PenstockError) -> None:
+    def failed(self, part: PublishPart, error: PenstockError) -> None:
         """The part has failed."""
 
 
@@ -129,7 +129,7 @@ class PublishBatch:
         "topic",
     )
 
-    def __init__(self, accumulator: "PublishBatchAccumulator", parts: list[PublishPart]) -> None:
+    def __init__(self, accumulator: PublishBatchAccumulator, parts: list[PublishPart]) -> None:
         newest = parts[-1]
         self._accumulator, self.queue = accumulator, newest.queue
         self.topic, self.partition = newest.topic, newest.partition

@@ -56,7 +56,7 @@ class PeerTargetCheckInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the guarded handler of the call, or None if the method does not exist."""
         method, handler = method_of(handler_call_details.method), await continuation(handler_call_details)
         return None if handler is None else guarded(handler, partial(self._check, method))
@@ -76,7 +76,7 @@ class _PathPrefixRpcHandler(grpc.GenericRpcHandler):
     def __init__(self, handler: grpc.GenericRpcHandler) -> None:
         self._handler = handler
 
-    def service(self, handler_call_details: grpc.HandlerCallDetails) -> "Handler | None":
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> Handler | None:
         if not handler_call_details.method.startswith(PATH_PREFIX):
             return None
         details = RpcHandlerCallDetails(method_of(handler_call_details.method))
@@ -92,7 +92,7 @@ class _DualPathServiceRegistrar:
     def add_generic_rpc_handlers(self, handlers: Sequence[grpc.GenericRpcHandler]) -> None:
         self._server.add_generic_rpc_handlers((*handlers, *map(_PathPrefixRpcHandler, handlers)))
 
-    def add_registered_method_handlers(self, service: str, handlers: Mapping[str, "Handler"]) -> None:
+    def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Handler]) -> None:
         """Do nothing. Generated code adds each of these as a generic handler too."""
 
 
@@ -134,7 +134,7 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "grpc.RpcMethodHandler[Any, Any] | None":
+    ) -> grpc.RpcMethodHandler[Any, Any] | None:
         """Return the guarded handler of the call, or None if the method does not exist."""
         method, handler = handler_call_details.method, await continuation(handler_call_details)
         if handler is None or not method.startswith(_SERVICES):

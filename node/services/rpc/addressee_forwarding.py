@@ -69,7 +69,7 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the handler of the call, or None if the method does not exist."""
         method, handler = handler_call_details.method, await continuation(handler_call_details)
         if handler is None or method not in FORWARDED:

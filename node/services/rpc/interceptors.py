@@ -32,7 +32,7 @@ class CachingInterceptorChain(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the method's handler, wrapped by all interceptors, or None if the method does not exist."""
         method = handler_call_details.method
         known = self._handlers.get(method)

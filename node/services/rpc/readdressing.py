@@ -101,7 +101,7 @@ class ReaddressingInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the wrapped handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         return None if handler is None else changed(handler, self._wrap)

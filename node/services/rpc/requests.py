@@ -143,7 +143,7 @@ class UnreadRequests(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the method's handler, declared as client-streaming."""
         handler = await continuation(handler_call_details)
         if handler is None or handler.request_streaming:
@@ -163,7 +163,7 @@ class RequestReader(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the handler of the call with its limits, or None if the method does not exist."""
         handler: Any = await continuation(handler_call_details)
         if handler is None:

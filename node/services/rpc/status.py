@@ -56,9 +56,9 @@ class ErrorStatusInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Handler | None]],
         handler_call_details: grpc.HandlerCallDetails,
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the wrapped handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         method = handler_call_details.method

@@ -55,7 +55,7 @@ class TakeStreamInterceptor(grpc.aio.ServerInterceptor):
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
-    ) -> "Handler | None":
+    ) -> Handler | None:
         """Return the handler of the call, or None if the method does not exist."""
         handler = await continuation(handler_call_details)
         if handler is None or handler_call_details.method != WORK:

@@ -7,12 +7,12 @@ response that is not acknowledged. So nothing is lost if the client stops in the
 from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
-Partition: TypeAlias = tuple[str, int]
+type Partition = tuple[str, int]
 """A topic's name and a partition's number."""
 
 

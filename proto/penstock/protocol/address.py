@@ -19,7 +19,7 @@ class Address(NamedTuple):
     port: int
 
     @classmethod
-    def parse(cls, text: str) -> "Address":
+    def parse(cls, text: str) -> Address:
         """Parse `host:port`. An IPv6 host is written in brackets. Raises ValueError."""
         if "@" in text:  # the message must not show a password
             raise ValueError("an address is host:port; leave out the user before the @")

@@ -1,8 +1,6 @@
 """Pauses that double up to a limit. Pure: the caller supplies the chance, and does the waiting."""
 
-from typing import Protocol, TypeVar
-
-Pause = TypeVar("Pause", int, float)
+from typing import Protocol
 
 INITIAL_BACKOFF_MS = 25
 MAX_BACKOFF_MS = 1_000
@@ -15,7 +13,7 @@ class RandomSource(Protocol):
         """Return a number from 0 up to 1."""
 
 
-def doubled(first: Pause, longest: Pause, times: int) -> Pause:
+def doubled[Pause: (int, float)](first: Pause, longest: Pause, times: int) -> Pause:
     """Return the pause after it has doubled so many times. It serves callers that count their failures themselves."""
     return min(longest, first * (1 << min(times, 30)))
 

@@ -60,7 +60,7 @@ class BatchHeader(NamedTuple):
             return -1
         return advance_sequence(self.base_sequence, self.record_count - 1)
 
-    def stamped(self, stamp: "ProducerStamp") -> "BatchHeader":
+    def stamped(self, stamp: ProducerStamp) -> BatchHeader:
         """Return the same header with another producer stamp."""
         return BatchHeader(*self[:5], *stamp, *self[8:])
 

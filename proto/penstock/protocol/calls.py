@@ -5,7 +5,7 @@ Only this module uses the gRPC library for that.
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from google.rpc.status_pb2 import Status
@@ -14,10 +14,8 @@ from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.reasons import Reason
 
-Response = TypeVar("Response")
 
-
-async def answer_of(call: Awaitable[Response]) -> Response:
+async def answer_of[Response](call: Awaitable[Response]) -> Response:
     """Return the response of a unary call. Raises PenstockError if it fails (see `from_call`).
 
     A closed channel cancels its calls. That counts as a broken call, not as a cancellation by the caller.

@@ -6,7 +6,7 @@ import cramjam
 
 from penstock.v1 import record_pb2 as pb
 
-COMPRESSIONS: dict[str, "pb.Compression.ValueType"] = {
+COMPRESSIONS: dict[str, pb.Compression.ValueType] = {
     "none": pb.COMPRESSION_NONE,
     "gzip": pb.COMPRESSION_GZIP,
     "snappy": pb.COMPRESSION_SNAPPY,

@@ -23,7 +23,7 @@ class DefaultRetention:
         return bool(self.settings)
 
     @classmethod
-    def of(cls, explicit: Collection[str]) -> "DefaultRetention":
+    def of(cls, explicit: Collection[str]) -> DefaultRetention:
         """Return the limits that a topic's entries mark."""
         return cls(tuple(name for name, field in _FIELDS.items() if MARKS[field] in explicit))
 
@@ -37,7 +37,7 @@ class DefaultRetention:
         """The entries of TopicConfig.explicit."""
         return tuple(MARKS[field] for field in self.fields)
 
-    def without(self, fields: Collection[str]) -> "DefaultRetention":
+    def without(self, fields: Collection[str]) -> DefaultRetention:
         """Return the limits that are left if somebody sets these settings, given by their names in the API."""
         return DefaultRetention(tuple(name for name in self.settings if _FIELDS[name] not in fields))
 

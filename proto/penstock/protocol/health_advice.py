@@ -5,7 +5,6 @@ Nodes send a condition's details as fields beside its message, so a change of wo
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from penstock.protocol.printable import command_line, shell_word
@@ -53,7 +52,7 @@ class ConditionText(NamedTuple):
     """The start of the line that several {nodes} share. Empty if each has its own line."""
     each: str = ""
     """What that line says about each node."""
-    cases: Mapping[str, "ConditionText"] = MappingProxyType({})
+    cases: Mapping[str, ConditionText] = frozendict()
     """Other texts, chosen by the detail `case`. Each has its own line, and by default its row's effect and remedy."""
 
 

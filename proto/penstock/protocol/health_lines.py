@@ -5,7 +5,7 @@ do nodes.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from penstock.protocol.health_advice import Problem
 from penstock.protocol.health_of_nodes import detail_of, of_nodes
@@ -14,10 +14,8 @@ NAMED_TOPICS = 3
 """A line names at most this many topics."""
 _PLURALS = {"has ": "have ", "is ": "are ", "refuses ": "refuse "}
 
-P = TypeVar("P", bound=Problem)
 
-
-class Line(NamedTuple, Generic[P]):
+class Line[P: Problem](NamedTuple):
     """A line of the health report, for problems that are alike."""
 
     reason: str
@@ -25,7 +23,7 @@ class Line(NamedTuple, Generic[P]):
     problems: Sequence[P]
 
 
-def health_lines(problems: Iterable[P]) -> Sequence[Line[P]]:
+def health_lines[P: Problem](problems: Iterable[P]) -> Sequence[Line[P]]:
     """Return the lines, in the order of the problems."""
     lines: dict[tuple[str, str | None], list[P]] = {}
     for problem in problems:

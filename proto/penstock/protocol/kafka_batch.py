@@ -53,17 +53,17 @@ def is_kafka(payload: bytes) -> bool:
     return payload[:1] == b"\x02"
 
 
-def is_compressed(batch: "bytes | bytearray | memoryview") -> bool:
+def is_compressed(batch: bytes | bytearray | memoryview) -> bool:
     """Whether a whole Kafka batch, which need not be checked, says that its records are compressed."""
     return len(batch) > _CODEC_AT and bool(batch[_CODEC_AT] & _CODEC)
 
 
-def has_append_time(batch: "bytes | bytearray | memoryview") -> bool:
+def has_append_time(batch: bytes | bytearray | memoryview) -> bool:
     """Whether a whole Kafka batch, which need not be checked, says that a server has set its times."""
     return len(batch) > _CODEC_AT and bool(batch[_CODEC_AT] & _APPEND_TIME)
 
 
-def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, bytes]:
+def parse_kafka(batch: bytes | bytearray | memoryview) -> tuple[BatchHeader, bytes]:
     """Check a whole Kafka batch of a producer, and return its header and the payload to be stored.
 
     Raises InvalidBatchError for a malformed batch, and CorruptBatchError if the CRC differs. Does not look into the
@@ -93,7 +93,7 @@ def parse_kafka(batch: "bytes | bytearray | memoryview") -> tuple[BatchHeader, b
     return header, payload
 
 
-def without_ignored_fields(batch: "bytes | bytearray | memoryview") -> bytes:
+def without_ignored_fields(batch: bytes | bytearray | memoryview) -> bytes:
     """Return a producer's whole batch without what Kafka clears or ignores, and `parse_kafka` would refuse.
 
     These are attributes that only servers set or nobody knows, and a producer id below -1. A batch that is too short,
@@ -184,7 +184,7 @@ def without_producer(payload: bytes) -> bytes:
 
 
 def seal_kafka(
-    header: BatchHeader, last_offset_delta: int, records: "bytes | memoryview", *, append_time: bool = False
+    header: BatchHeader, last_offset_delta: int, records: bytes | memoryview, *, append_time: bool = False
 ) -> bytes:
     """Build a payload from compressed records. `header.compression` says how they are compressed.
 
@@ -201,7 +201,7 @@ def seal_kafka(
     return _sealed([MAGIC, 0, attributes, last_offset_delta, *times, *stamp, header.record_count], records)
 
 
-def _sealed(fields: list[int], records: "bytes | memoryview") -> bytes:
+def _sealed(fields: list[int], records: bytes | memoryview) -> bytes:
     """Return a payload with its CRC."""
     head = _HEADER.pack(*fields)
     fields[1] = google_crc32c.extend(google_crc32c.value(head[_CRC_BEGIN:]), records)

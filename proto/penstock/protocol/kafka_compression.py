@@ -16,7 +16,7 @@ from penstock.protocol.compression import DecompressionError, compress
 from penstock.protocol.limits import MAX_RECORDS_SIZE
 from penstock.v1 import record_pb2 as pb
 
-_PRIVATE: "dict[str, Any]" = {"flags": mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS} if hasattr(mmap, "MAP_PRIVATE") else {}
+_PRIVATE: dict[str, Any] = {"flags": mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS} if hasattr(mmap, "MAP_PRIVATE") else {}
 """The flags for memory that no other process shares. Windows has no other kind."""
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = Struct(">8sii")  # magic, version, lowest version of a reader
@@ -45,7 +45,7 @@ def compress_for_kafka(data: bytes, compression: int) -> bytes:
     return compress(data, compression)
 
 
-def decompress_from_kafka(data: "bytes | memoryview", compression: int, limit: int = MAX_RECORDS_SIZE) -> bytes:
+def decompress_from_kafka(data: bytes | memoryview, compression: int, limit: int = MAX_RECORDS_SIZE) -> bytes:
     """Decompress records to at most `limit` bytes. Raises DecompressionError."""
     if compression == pb.COMPRESSION_NONE:
         if len(data) > limit:
@@ -59,7 +59,7 @@ def decompress_from_kafka(data: "bytes | memoryview", compression: int, limit: i
         raise DecompressionError(f"the records do not decompress to at most {limit} bytes: {error}") from error
 
 
-def _bounded(data: "bytes | memoryview", decompress_into: "Callable[[Any, mmap.mmap], int]", limit: int) -> bytes:
+def _bounded(data: bytes | memoryview, decompress_into: Callable[[Any, mmap.mmap], int], limit: int) -> bytes:
     """Decompress data of unknown size. Takes as much memory as it writes, although the buffer has room for `limit`."""
     with mmap.mmap(-1, limit, **_PRIVATE) as target:
         return target[: decompress_into(data, target)]

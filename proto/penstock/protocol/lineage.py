@@ -54,7 +54,7 @@ class TopicAncestor(NamedTuple):
         """Return where the topic may lack records of this ancestor, in order. Each gap starts below the shared end."""
         return self.gaps[partition] if 0 <= partition < len(self.gaps) else ()
 
-    def lacking(self, gaps: Mapping[int, Iterable[LineageGap]]) -> "TopicAncestor":
+    def lacking(self, gaps: Mapping[int, Iterable[LineageGap]]) -> TopicAncestor:
         """Return the ancestor with further gaps, by partition. Gaps that have no shared offset are dropped."""
         if not gaps and not self.gaps:
             return self
@@ -76,7 +76,7 @@ class TopicLineage:
         return " ".join(map(str, self.ancestors))
 
     @classmethod
-    def parse(cls, text: str) -> "TopicLineage":
+    def parse(cls, text: str) -> TopicLineage:
         """Read what `str` has written. Raises ValueError."""
         if len(text) > MAX_LINEAGE_CHARACTERS or text.count(" ") >= MAX_ANCESTORS:
             raise ValueError(f"a lineage has at most {MAX_ANCESTORS} topics and {MAX_LINEAGE_CHARACTERS} characters")
@@ -87,7 +87,7 @@ class TopicLineage:
         """Whether all ends are known. Those of a mirrored topic are not, and its promotion may lower the others."""
         return all(one.ends is not None for one in self.ancestors)
 
-    def continued(self, topic_id: bytes, ends: Sequence[int] | None) -> "TopicLineage":
+    def continued(self, topic_id: bytes, ends: Sequence[int] | None) -> TopicLineage:
         """Return the lineage of a copy that takes over at `ends` from the topic with this lineage and this id.
 
         The oldest ancestors are left out if the limits require it. So is a source without a topic id.
@@ -96,14 +96,14 @@ class TopicLineage:
         ancestors = (*self.ancestors, *source)
         return _within_limits(ancestors) if ends is None else TopicLineage(ancestors).ending_at(ends)
 
-    def ending_at(self, ends: Sequence[int]) -> "TopicLineage":
+    def ending_at(self, ends: Sequence[int]) -> TopicLineage:
         """Return the lineage of this topic if its partitions have records of their own from `ends` on."""
         ancestors = (
             one._replace(ends=tuple(map(one.shared, range(len(ends)), ends, strict=False))) for one in self.ancestors
         )
         return _within_limits(tuple(one.lacking({}) for one in ancestors))
 
-    def lacking(self, gaps: Mapping[int, Sequence[LineageGap]]) -> "TopicLineage":
+    def lacking(self, gaps: Mapping[int, Sequence[LineageGap]]) -> TopicLineage:
         """Return the lineage of this topic if a restore has left out records in these gaps, by partition."""
         return _within_limits(tuple(one.lacking(gaps) for one in self.ancestors))
 

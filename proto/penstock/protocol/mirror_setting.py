@@ -54,7 +54,7 @@ class MirrorSetting:
         )
 
     @classmethod
-    def parse(cls, text: str) -> "MirrorSetting":
+    def parse(cls, text: str) -> MirrorSetting:
         """Read the setting. Raises ValueError, also if it is empty."""
         parts = dict(parse_qsl(text, keep_blank_values=True, strict_parsing=True))
         if not parts.keys() >= {"state", "cluster", "topic", "topic_id", "token"}:

@@ -22,7 +22,7 @@ class RetentionPause:
     end_ms: int = 0
 
     @classmethod
-    def of(cls, explicit: Iterable[str]) -> "RetentionPause":
+    def of(cls, explicit: Iterable[str]) -> RetentionPause:
         """Return the pause in a topic's entries. Without a valid one, it has no length."""
         found = next(filter(None, map(_ENTRY.fullmatch, sorted(explicit))), None)
         return cls() if found is None else cls(int(found[1]), int(found[2]))
@@ -32,7 +32,7 @@ class RetentionPause:
         """The entry of TopicConfig.explicit."""
         return f"{RETENTION_PAUSED}{self.length_ms},{self.end_ms}"
 
-    def followed_by(self, length_ms: int, end_ms: int) -> "RetentionPause":
+    def followed_by(self, length_ms: int, end_ms: int) -> RetentionPause:
         """Return one pause for this and a later one. No record counts as older under it than under both."""
         return RetentionPause(self.length_ms + length_ms, max(self.end_ms, end_ms)) if length_ms > 0 else self
 

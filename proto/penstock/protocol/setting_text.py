@@ -7,14 +7,12 @@ them.
 import math
 import re
 from collections.abc import Mapping
-from typing import TypeAlias, TypeVar
 
 from penstock.protocol.limits import MAX_DURATION_MS
 from penstock.protocol.topic_settings import SettingType, TopicSetting
 from penstock.v1.topic_service_pb2 import TopicConfig
 
-ConfigValue: TypeAlias = str | int | float | bool | None
-T = TypeVar("T")
+type ConfigValue = str | int | float | bool | None
 
 UNLIMITED = "unlimited"
 UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1_000, "ms": 1}
@@ -117,7 +115,7 @@ def _choice(setting: TopicSetting, value: ConfigValue) -> int:
     return _word(setting.name, value, words, "one of " + ", ".join(words))
 
 
-def _word(name: str, value: ConfigValue, words: Mapping[str, T], expected: str) -> T:
+def _word[T](name: str, value: ConfigValue, words: Mapping[str, T], expected: str) -> T:
     chosen = words.get(str(value).strip().lower())
     if chosen is None:
         raise SettingValueError(name, value, expected)

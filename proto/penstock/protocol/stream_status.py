@@ -2,12 +2,11 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from grpc.aio import AioRpcError
 
-T = TypeVar("T")
 STATUS_TIMEOUT_S = 1.0
 """How long a failed read waits for the stream's status. Usually the status has arrived already."""
 
@@ -54,7 +53,7 @@ def failure_of(call: Any) -> AioRpcError | None:
     return AioRpcError(code, initial, trailing, _present(call.details()))
 
 
-def _present(value: Coroutine[Any, Any, T]) -> T:
+def _present[T](value: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that has nothing to wait for."""
     try:
         value.send(None)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
         def __call__(self, *fields: *Fields) -> T_co: ...
 
-    def new(kind: _NamedTupleClass[T_co, *Fields], fields: tuple[*Fields], /) -> T_co:
+    def new[T_co, *Fields](kind: _NamedTupleClass[T_co, *Fields], fields: tuple[*Fields], /) -> T_co:
         """Return `kind(*fields)`, in a third of the time. Give all fields, also those with defaults."""
 
 else:

@@ -8,15 +8,14 @@ on its own library (`check_encoding`), and what an earlier version has stored mu
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from penstock.protocol.varints import MAX_VARINT_BYTES, read_varint, varint
 
-M = TypeVar("M", bound=Message)
-Nesting: TypeAlias = Mapping[int, "Nesting"]
+type Nesting = Mapping[int, Nesting]
 """The fields of a message that are messages, by their numbers, each with its own nesting."""
 
 MAX_FIELDS = 64
@@ -64,7 +63,7 @@ def field_opening(number: int, size: int) -> bytes:
     return varint(number << 3 | _LENGTH) + varint(size)
 
 
-def read_message(kind: type[M], data: bytes, nesting: Nesting) -> M:
+def read_message[M: Message](kind: type[M], data: bytes, nesting: Nesting) -> M:
     """Parse a message, also if the installed library refuses its padded tags or lengths. Raises DecodeError."""
     try:
         return kind.FromString(data)

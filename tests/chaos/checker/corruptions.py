@@ -5,11 +5,9 @@ that there is always something to change.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.chaos.checker.model import Entry
-
-T = TypeVar("T")
 
 
 class Choose:
@@ -18,7 +16,7 @@ class Choose:
     def __init__(self, number: Callable[[int], int]) -> None:
         self._number = number
 
-    def __call__(self, options: Sequence[T]) -> T:
+    def __call__[T](self, options: Sequence[T]) -> T:
         """One of them."""
         return options[self._number(len(options))]
 

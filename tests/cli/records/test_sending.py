@@ -21,7 +21,7 @@ class Refusing:
     def __init__(self, *_: object, **__: object) -> None:
         pass
 
-    async def __aenter__(self) -> "Refusing":
+    async def __aenter__(self) -> Refusing:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -65,7 +65,7 @@ class Counting(Refusing):
         type(self).runs += 1
         self._next = asyncio.get_running_loop().call_soon(self._run)
 
-    async def __aenter__(self) -> "Counting":
+    async def __aenter__(self) -> Counting:
         self._run()
         return self
 

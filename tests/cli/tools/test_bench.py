@@ -39,7 +39,7 @@ class Penstock:
         self._command = command_line("-b", self.bootstrap, *PATIENCE, "bench")
         self._started: list[subprocess.Popen[bytes]] = []
 
-    def start(self, *arguments: str) -> "subprocess.Popen[bytes]":
+    def start(self, *arguments: str) -> subprocess.Popen[bytes]:
         pipe = subprocess.PIPE
         self._started.append(subprocess.Popen([*self._command, *arguments], stdout=pipe, stderr=pipe))
         return self._started[-1]
@@ -87,7 +87,7 @@ async def records_of(admin: Admin) -> int:
         return 0
 
 
-async def until_it_writes(admin: Admin, process: "subprocess.Popen[bytes]") -> None:
+async def until_it_writes(admin: Admin, process: subprocess.Popen[bytes]) -> None:
     while not await records_of(admin):
         assert process.poll() is None, process.communicate()
 

@@ -32,7 +32,7 @@ def accumulator(
     time: Time,
     batch_bytes: int = 400,
     buffer_bytes: int = 4000,
-    compression: "pb.Compression.ValueType" = pb.COMPRESSION_NONE,
+    compression: pb.Compression.ValueType = pb.COMPRESSION_NONE,
 ) -> RecordAccumulator:
     return RecordAccumulator(AccumulatorLimits(batch_bytes, buffer_bytes, 5, 1000, compression), time)
 
@@ -63,7 +63,7 @@ STEPS = st.lists(st.one_of(st.tuples(st.integers(0, 2), st.integers(0, 600)), st
 
 @given(STEPS, st.sampled_from([1, 2, 4, 5]))
 def test_memory_is_bounded_order_is_kept_and_a_flush_leaves_nothing(
-    steps: list[Step], compression: "pb.Compression.ValueType"
+    steps: list[Step], compression: pb.Compression.ValueType
 ) -> None:
     time = Time()
     made = accumulator(time, compression=compression)

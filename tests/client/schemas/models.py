@@ -54,5 +54,5 @@ class Order:
     prices: dict[str, Decimal] = field(default_factory=dict)
     numbers: set[int] = field(default_factory=set)
     history: tuple[datetime, ...] = (datetime(2020, 1, 1, tzinfo=UTC),)
-    parts: list["Order"] = field(default_factory=list)
-    former: "Order | None" = None
+    parts: list[Order] = field(default_factory=list)
+    former: Order | None = None

@@ -22,7 +22,7 @@ TOO_DEEP = "nested more than 200 levels deep"
 
 @dataclass
 class Node:
-    next: "Node | None" = None
+    next: Node | None = None
 
 
 def record(name="Node", /, **fields):

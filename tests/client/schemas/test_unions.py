@@ -123,7 +123,7 @@ def test_a_union_in_a_class_that_contains_itself(format_: str) -> None:
 
 @dataclass
 class Tree:
-    parts: list["Tree | Refunded | Paid"]
+    parts: list[Tree | Refunded | Paid]
 
 
 def test_classes_that_share_a_literal_are_read_one_by_one() -> None:

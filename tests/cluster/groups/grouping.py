@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import grpc
 
@@ -25,7 +25,6 @@ from penstock.v1 import (
 from penstock.v1 import group_service_pb2 as pb
 from tests.names import new_name
 
-T = TypeVar("T")
 TIMEOUT_S = 60
 """For what ends at once where all is well."""
 HEARTBEAT_S = 0.2
@@ -103,11 +102,11 @@ class Nodes:
         request = pb.FindCoordinatorRequest(group_id=group_id)
         return int((await persistently(lambda: self.any.FindCoordinator(request, timeout=TIMEOUT_S))).node_id)
 
-    def away_from(self, node_id: int) -> "group_service_pb2_grpc.GroupServiceAsyncStub":
+    def away_from(self, node_id: int) -> group_service_pb2_grpc.GroupServiceAsyncStub:
         """A stub to another node."""
         return next(stub for other, stub in self.groups.items() if other != node_id)
 
-    def consumer(self, node_id: int) -> "consumer_service_pb2_grpc.ConsumerServiceAsyncStub":
+    def consumer(self, node_id: int) -> consumer_service_pb2_grpc.ConsumerServiceAsyncStub:
         """A stub to a node's ConsumerService."""
         return consumer_service_pb2_grpc.ConsumerServiceStub(self.channels[node_id])
 

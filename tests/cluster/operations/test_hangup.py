@@ -44,7 +44,7 @@ def publish(node: DevCluster, value: bytes) -> None:
 
 
 @contextmanager
-def started(command: list[str], output: IO[bytes] | int) -> Iterator["subprocess.Popen[bytes]"]:
+def started(command: list[str], output: IO[bytes] | int) -> Iterator[subprocess.Popen[bytes]]:
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output) as process:
         try:
             yield process

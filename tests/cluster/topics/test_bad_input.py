@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import pytest
@@ -32,7 +32,6 @@ from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
-T = TypeVar("T")
 ALL = common_pb2.ACKS_ALL
 TIMEOUT_S = 60
 
@@ -42,7 +41,7 @@ def good_batch(count: int = 1, stamp: ProducerStamp | None = None) -> record_pb2
     return build(records) if stamp is None else build(records, stamp=stamp)
 
 
-async def read(stream: Any, kind: type[T]) -> T:
+async def read[T](stream: Any, kind: type[T]) -> T:
     """The next message of a stream, which must not have ended."""
     message = await stream.read()
     assert isinstance(message, kind)

@@ -142,7 +142,7 @@ class Program:
         self.producer_id, self.producer_epoch = -1, -1
         self._sequences: dict[tuple[bytes, int], int] = {}
 
-    async def init(self, takeover: int | None = None, timeout_ms: int | None = None) -> "Program":
+    async def init(self, takeover: int | None = None, timeout_ms: int | None = None) -> Program:
         """Get the identity of the first transaction."""
         request = pb.InitTransactionsRequest(
             transactional_id=self.transactional_id, instance_id=self.instance_id, takeover=takeover

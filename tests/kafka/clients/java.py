@@ -81,7 +81,7 @@ class Java:
         done = self._run(command, "")
         return done.stdout + done.stderr
 
-    def _run(self, command: str, given: str) -> "subprocess.CompletedProcess[str]":
+    def _run(self, command: str, given: str) -> subprocess.CompletedProcess[str]:
         path = f"{self._bin}:{os.environ['PATH']}"
         return subprocess.run(
             ["bash", "-c", command], input=given, capture_output=True, text=True, timeout=TIMEOUT_S, check=False,

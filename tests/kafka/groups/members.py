@@ -60,7 +60,7 @@ class Share:
         with self._changed:
             return set(self._owned.get(name, ()))
 
-    def settles(self, *members: "Member") -> None:
+    def settles(self, *members: Member) -> None:
         """Wait until these members have everything, and each of them something. The test's timeout is the bound."""
 
         def is_settled() -> bool:

@@ -71,7 +71,7 @@ class Node:
         image = MetadataImage(1, "c", 1, {}, {KEY.topic_id: topic}, {"t": KEY.topic_id})
         self.view.image = replace(image, feature_level=KAFKA_LEVEL)
 
-    def crowd(self) -> list["Producer"]:
+    def crowd(self) -> list[Producer]:
         """Return producers whose batches are appended and not committed, so many that the next one waits."""
         return [Producer(self).send() for _ in range(CROWD)]
 
@@ -95,11 +95,11 @@ class Producer(asyncio.Transport):
         self._connection.connection_made(self)
         self.id = self._connection.info.id
 
-    def send(self, value: bytes = b"v", acks: int = -1) -> "Producer":
+    def send(self, value: bytes = b"v", acks: int = -1) -> Producer:
         batch = build([NewRecord(b"k", value, wall_ms())], stamp=ProducerStamp(self.id, 0, self.sent))
         return self.send_batch(to_kafka(batch.SerializeToString(), 0).run(), acks)
 
-    def send_batch(self, payload: bytes, acks: int = -1) -> "Producer":
+    def send_batch(self, payload: bytes, acks: int = -1) -> Producer:
         data = PartitionProduceData(0, [kafka_prefix(0, 0, len(payload)), payload])
         out = WriteBuffer()
         out += struct.pack(">hhih3s", 0, VERSION, self.sent, 3, b"app")

@@ -55,7 +55,7 @@ class Mirrored:
     def stub(self, node_id: int | None = None) -> Any:
         return MirrorServiceStub(self.nodes.channels[node_id or self.via])
 
-    async def create(self, *replicas: Sequence[int], **config: Any) -> "Mirrored":
+    async def create(self, *replicas: Sequence[int], **config: Any) -> Mirrored:
         """With one partition for each list of replicas."""
         request = topic_service_pb2.CreateTopicRequest(
             name=self.name,

@@ -126,7 +126,7 @@ class MetadataCluster:
         by_node = dict(enumerate(ports, start=1))
         self.nodes = {node_id: MetadataNode(node_id, root, by_node) for node_id in by_node}
 
-    async def __aenter__(self) -> "MetadataCluster":
+    async def __aenter__(self) -> MetadataCluster:
         for node in self.nodes.values():
             node.format()
         await asyncio.gather(*(node.start() for node in self.nodes.values()))

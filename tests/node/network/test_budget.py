@@ -110,7 +110,7 @@ async def test_strangers_take_nothing_of_the_turn_of_users() -> None:
     assert stranger.may_work()
 
 
-def logins(budget: NodeBudget, host: str = "a") -> tuple[list[Connection], "asyncio.Future[None]"]:
+def logins(budget: NodeBudget, host: str = "a") -> tuple[list[Connection], asyncio.Future[None]]:
     """Begin logins until one has to wait, and return its place in the line too."""
     begun = []
     while (place := budget.line_up(host)) is None:

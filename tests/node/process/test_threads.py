@@ -54,7 +54,7 @@ class Disk:
         self.answers.wait()
         return name
 
-    def start(self, key: object, kind: Work = Work.READ) -> "asyncio.Task[object]":
+    def start(self, key: object, kind: Work = Work.READ) -> asyncio.Task[object]:
         return asyncio.create_task(in_thread(kind, self.read, key, key=key))
 
 
@@ -65,7 +65,7 @@ def disk() -> Iterator[Disk]:
     disk.answers.set()
 
 
-async def give_up(*tasks: "asyncio.Task[object]") -> None:
+async def give_up(*tasks: asyncio.Task[object]) -> None:
     await asyncio.sleep(0)
     for task in tasks:
         task.cancel()

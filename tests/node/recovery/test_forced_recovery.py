@@ -13,7 +13,7 @@ from typer.testing import CliRunner, Result
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.producer_ids import producer_id_base
-from penstock.node.coordinators.internal_log.log import Latest, append_request, collect_latest
+from penstock.node.coordinators.internal_log.log import append_request, collect_latest
 from penstock.node.coordinators.transaction.records import TransactionStateRecord, encode
 from penstock.node.coordinators.transaction.states import TransactionMetadata, TransactionPhase
 from penstock.node.coordinators.transaction.transactions_log import build_table
@@ -159,7 +159,7 @@ def check_counters(image: MetadataImage) -> None:
 
 
 def check_transactions(image: MetadataImage, store: Store) -> None:
-    log, latest = store.log(PartitionKey(TRANSACTIONS, 1)), Latest()
+    log, latest = store.log(PartitionKey(TRANSACTIONS, 1)), {}
     assert log is not None
     collect_latest(latest, log.read(0, log.state.high_watermark, 1 << 20))
     states = dict(build_table(latest))

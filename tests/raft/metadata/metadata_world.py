@@ -39,7 +39,7 @@ class World:
     @classmethod
     def with_nodes(
         cls, count: int = 3, durability: int = common.DURABILITY_COMMIT, level: int = SUPPORTED_LEVEL
-    ) -> "World":
+    ) -> World:
         """A cluster of this feature level whose nodes 1 to `count` have registered."""
         world = cls()
         world.supported_level = level

@@ -49,7 +49,7 @@ class Recorder:
 class Peer:
     """One machine and its wire."""
 
-    def __init__(self, bench: "Bench", node_id: int, disk: MemoryDisk, machine: type[RaftMachine]) -> None:
+    def __init__(self, bench: Bench, node_id: int, disk: MemoryDisk, machine: type[RaftMachine]) -> None:
         self.bench = bench
         self.id = node_id
         self.disk = disk

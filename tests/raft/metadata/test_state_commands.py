@@ -191,7 +191,7 @@ def test_an_isr_that_breaks_an_invariant_is_refused(world: World, isr: list[int]
 def test_replicas_move_in_steps_that_keep_leader_and_guarantee(world: World) -> None:
     world.register(4)
 
-    def move(*replicas: int) -> "pb.Refusal.ValueType":
+    def move(*replicas: int) -> pb.Refusal.ValueType:
         change = pb.ReplicasChange(
             topic_id=world.topic().topic_id, partition_epoch=world.partition().partition_epoch, replicas=replicas
         )
@@ -266,7 +266,7 @@ def test_a_voter_with_a_new_journal_votes_once_it_is_admitted(world: World) -> N
     ],
 )
 def test_a_registration_that_cannot_be_is_refused(
-    world: World, field: str, value: object, refusal: "pb.Refusal.ValueType"
+    world: World, field: str, value: object, refusal: pb.Refusal.ValueType
 ) -> None:
     command = pb.MetadataCommand.FromString(world.journal[3]).register_node
     fields: dict[str, object] = {known.name: part for known, part in command.registration.ListFields()} | {field: value}

@@ -46,7 +46,7 @@ class Story(NamedTuple):
     work: Step
     bad_day: Step
     good_run: Step
-    afterwards: Callable[["Scene"], Awaitable[str]]
+    afterwards: Callable[[Scene], Awaitable[str]]
     orders: int = 60
 
     @property

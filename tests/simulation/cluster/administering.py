@@ -3,7 +3,7 @@
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from penstock.client import Admin, InvalidRequestError, PenstockError, TopicExistsError, UnknownTopicError
 from tests.simulation.cluster.history import EndSeen, Outcome, Spot, TopicChange, TopicSeen
@@ -11,7 +11,6 @@ from tests.simulation.cluster.process import ALLOWED, ClientProcess, Site, Topic
 
 LATE_S = 3.0
 """After which no request sent before the faults ended has an effect any more."""
-T = TypeVar("T")
 
 
 class AdminClient(ClientProcess):
@@ -98,7 +97,7 @@ class AdminClient(ClientProcess):
                 self.history.ends.append(EndSeen(self.name, spot, name, end.offset, began, self.now))
             self.trace("ends", name, [end.offset for end in found])
 
-    async def _change(
+    async def _change[T](
         self, admin: Admin, change: TopicChange, call: Awaitable[T], allowed: tuple[type[PenstockError], ...] = ()
     ) -> T | None:
         """Note what became of a change, and look at it at once; None where it failed."""

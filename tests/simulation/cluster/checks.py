@@ -145,47 +145,47 @@ _MOMENTS = (
 class Invariant:
     """Override the moments that matter. Raise nothing: call `self.breach(text)`."""
 
-    def __init__(self, checks: "Checks") -> None:
+    def __init__(self, checks: Checks) -> None:
         self.checks = checks
 
     def breach(self, text: str) -> None:
         """The run ends with a violation."""
         self.checks.world.fail(Violation(f"{type(self).__name__}: {text}"))
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         """A replica's high watermark, durable end, log start or role changed."""
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         """A leader's high watermark passed a batch for the first time in the world."""
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         """A store's commit succeeded; the outcomes are not told yet."""
 
-    def on_failed_commit(self, machine: "Machine", writes: Sequence[Write]) -> None:
+    def on_failed_commit(self, machine: Machine, writes: Sequence[Write]) -> None:
         """A store's commit has failed. The disk may have its writes all the same."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         """Newer metadata than ever was applied somewhere."""
 
-    def on_view(self, machine: "Machine", old: MetadataImage, new: MetadataImage) -> None:
+    def on_view(self, machine: Machine, old: MetadataImage, new: MetadataImage) -> None:
         """A node's view moved."""
 
-    def on_applied(self, machine: "Machine", index: int, command: bytes, image: MetadataImage) -> None:
+    def on_applied(self, machine: Machine, index: int, command: bytes, image: MetadataImage) -> None:
         """A node applied a command."""
 
-    def on_restored(self, machine: "Machine", index: int, image: MetadataImage) -> None:
+    def on_restored(self, machine: Machine, index: int, image: MetadataImage) -> None:
         """A node restored a snapshot."""
 
-    def on_decision(self, machine: "Machine", command: pb.MetadataCommand) -> None:
+    def on_decision(self, machine: Machine, command: pb.MetadataCommand) -> None:
         """A controller submits a command."""
 
-    def on_round(self, machine: "Machine", raft: Any) -> None:
+    def on_round(self, machine: Machine, raft: Any) -> None:
         """A round of consensus ended."""
 
-    def on_send(self, machine: "Machine", peer: int, message: dict[str, Any]) -> None:
+    def on_send(self, machine: Machine, peer: int, message: dict[str, Any]) -> None:
         """A message of consensus leaves."""
 
-    def on_lost(self, machine: "Machine") -> None:
+    def on_lost(self, machine: Machine) -> None:
         """A process ended."""
 
     def at_end(self) -> None:
@@ -195,7 +195,7 @@ class Invariant:
 class Checks:
     """The oracle, and the dispatch of moments."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         from tests.simulation.cluster.controller_invariants import CONTROLLER_INVARIANTS, FRAIL_INVARIANTS  # noqa: PLC0415
         from tests.simulation.cluster.group import Group  # noqa: PLC0415
         from tests.simulation.cluster.group_invariants import GROUP_INVARIANTS  # noqa: PLC0415
@@ -227,34 +227,34 @@ class Checks:
 
     # ---- what machines report
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         for look in self._on_progress:
             look(machine, partition)
 
-    def extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         if truth.key.topic_id == self.image.topic_ids.get(QUEUES_TOPIC):
             truth.trim_asked = truth.end  # its coordinator trims it, and the part `Queues` checks that
         for look in self._on_extended:
             look(machine, truth, batch)
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for look in self._on_commit:
             look(machine, outcomes)
 
-    def on_failed_commit(self, machine: "Machine", writes: Sequence[Write]) -> None:
+    def on_failed_commit(self, machine: Machine, writes: Sequence[Write]) -> None:
         for look in self._on_failed_commit:
             look(machine, writes)
 
-    def on_view(self, machine: "Machine", old: MetadataImage, new: MetadataImage) -> None:
+    def on_view(self, machine: Machine, old: MetadataImage, new: MetadataImage) -> None:
         for look in self._on_view:
             look(machine, old, new)
 
-    def on_applied(self, machine: "Machine", index: int, command: bytes, image: MetadataImage) -> None:
+    def on_applied(self, machine: Machine, index: int, command: bytes, image: MetadataImage) -> None:
         for look in self._on_applied:
             look(machine, index, command, image)
         self._newer(image)
 
-    def on_restored(self, machine: "Machine", index: int, image: MetadataImage) -> None:
+    def on_restored(self, machine: Machine, index: int, image: MetadataImage) -> None:
         for look in self._on_restored:
             look(machine, index, image)
         self._newer(image)
@@ -269,19 +269,19 @@ class Checks:
         for look in self._on_image:
             look(old, image)
 
-    def on_decision(self, machine: "Machine", command: pb.MetadataCommand) -> None:
+    def on_decision(self, machine: Machine, command: pb.MetadataCommand) -> None:
         for look in self._on_decision:
             look(machine, command)
 
-    def on_round(self, machine: "Machine", raft: Any) -> None:
+    def on_round(self, machine: Machine, raft: Any) -> None:
         for look in self._on_round:
             look(machine, raft)
 
-    def on_send(self, machine: "Machine", peer: int, message: dict[str, Any]) -> None:
+    def on_send(self, machine: Machine, peer: int, message: dict[str, Any]) -> None:
         for look in self._on_send:
             look(machine, peer, message)
 
-    def on_lost(self, machine: "Machine") -> None:
+    def on_lost(self, machine: Machine) -> None:
         for look in self._on_lost:
             look(machine)
 
@@ -322,7 +322,7 @@ class Checks:
             for info in topic.partitions if internal or not topic.internal else ():
                 yield PartitionKey(topic_id, info.partition)
 
-    def may_lose_disk(self, machine: "Machine") -> bool:
+    def may_lose_disk(self, machine: Machine) -> bool:
         """Whether the guarantee covers the loss of this disk now (docs/guarantee.md, ADR 7)."""
         if self.unsafe_disks or self.world.options.single_copies or machine.node_id not in self.image.nodes:
             return False
@@ -332,7 +332,7 @@ class Checks:
                 return False
         return all(other is machine or other.may_vote for other in self.world.machines.values())
 
-    def may_end(self, machine: "Machine") -> bool:
+    def may_end(self, machine: Machine) -> bool:
         """Whether the guarantee covers that this process ends now, and not in good order."""
         return self.world.options.durability == "commit" or not machine.is_up or self.may_lose_disk(machine)
 

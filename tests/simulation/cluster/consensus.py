@@ -113,13 +113,13 @@ class Streams:
         self._network.connect(self._host, host_of(peer), RAFT_PORT, lambda got: self._dialed(peer, attempt, got))
         self._loop.call_later(DIAL_TIMEOUT_S, self._missed, peer, attempt)
 
-    def _dialed(self, peer: int, attempt: int, got: "End | str") -> None:
+    def _dialed(self, peer: int, attempt: int, got: End | str) -> None:
         if isinstance(got, End):
             got.on_close = lambda _: self._call(self._lost, peer, got)
             got.on_frame = lambda frame: self._call(self._received, peer, got, frame)
         self._call(self._connected, peer, attempt, got)
 
-    def _connected(self, peer: int, attempt: int, got: "End | str") -> None:
+    def _connected(self, peer: int, attempt: int, got: End | str) -> None:
         if self._dialing.get(peer) != attempt or not isinstance(got, End):
             if isinstance(got, End):
                 got.close()
@@ -238,7 +238,7 @@ class SimRaft(RaftNode):
         self._publish(self.raft, self.journal)
         self._due()
 
-    def _new_transport(self) -> "Streams | SimTransport":
+    def _new_transport(self) -> Streams | SimTransport:
         identity = self.journal.identity
         if self.has_real_transport:
             return SimTransport(self, identity, self._inbox, self._rng, self._network)

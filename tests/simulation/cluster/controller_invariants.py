@@ -31,7 +31,7 @@ class ProcessesRegisterInOrder(Invariant):
 class DecidedOnWhatIsApplied(Invariant):
     """The controller changes leaders and replicas only for partition epochs that it has seen (rule 44)."""
 
-    def on_decision(self, machine: "Machine", command: pb.MetadataCommand) -> None:
+    def on_decision(self, machine: Machine, command: pb.MetadataCommand) -> None:
         decided: list[Any] = [*command.elect_leaders.elections, *command.complete_reassignments.completions]
         for change in decided:
             image = machine.broker.image if machine.broker is not None else MetadataImage()
@@ -52,7 +52,7 @@ class RefusalsAreOfThePresentProcess(Invariant):
         for node_id, node in () if new.nodes is old.nodes else new.nodes.items():
             self._registered_at.setdefault((node_id, node.node_epoch), self.checks.world.scheduler.now)
 
-    def on_round(self, machine: "Machine", raft: Any) -> None:
+    def on_round(self, machine: Machine, raft: Any) -> None:
         broker, world = machine.broker, self.checks.world
         term = broker.parts.membership.controller._term if broker is not None and broker.is_composed else None
         if term is None or term.core is None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Faults:
     """One method a kind. `value` is the action's number from 0 to 1."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
 
     def perform(self, action: Action) -> None:

@@ -36,7 +36,7 @@ PROBE_S = (0.5, 3.0)
 class Frailty:
     """How frail one world is."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._rng: random.Random = world.scheduler.rng("frailty")
         self.slots = self._rng.choice(SLOTS)
@@ -93,7 +93,7 @@ class _BreakingCall:
 
 
 @contextlib.contextmanager
-def in_place(world: "World") -> Iterator[None]:
+def in_place(world: World) -> Iterator[None]:
     """While this lasts, the nodes of the world are frail."""
     frailty, facts = Frailty(world), world.checks.facts
     read, write, refuses = ReplicaManager.read_for_follower, ReplicaFetcher._write, SimPlatform.refuses

@@ -62,7 +62,7 @@ class Believer(Protocol):
 class Group:
     """See the module."""
 
-    world: "World"
+    world: World
     members: list[Believer] = field(default_factory=list)
     skipped: set[str] = field(default_factory=set)
     """Topics that it does not read."""

@@ -80,7 +80,7 @@ class CommitsAreOfOwners(Invariant):
     A coordinator that writes its table again (rule 77) repeats the present commit, whoever owns the partition by then.
     """
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         for spot, commit in commits_in(self, truth, batch):
             if commit is not None and commit.member_id and commit != group_of(self.checks).commits.get(spot):
                 granted, owner = group_of(self.checks).granted.get(spot, (0, ""))
@@ -94,7 +94,7 @@ class CommitsNeverGoBack(Invariant):
     Told last of a batch: it notes what is committed.
     """
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         for spot, commit in commits_in(self, truth, batch):
             group = group_of(self.checks)
             known = group.commits.get(spot)
@@ -121,7 +121,7 @@ class CommitsNeverGoBack(Invariant):
 class NothingIsSkipped(Invariant):
     """A member commits at most what its application was given, and has asked past or committed itself."""
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         for spot, commit in commits_in(self, truth, batch):
             if commit is None or not commit.member_id:
                 continue

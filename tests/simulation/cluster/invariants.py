@@ -23,7 +23,7 @@ class OneCommittedHistory(Invariant):
         super().__init__(checks)
         self._compared: dict[tuple[int, int, PartitionKey], int] = {}
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         truth, mark = self.checks.truth(partition.key), partition.high_watermark
         log = partition.shell.log
         if log is None or machine.process is None:
@@ -46,7 +46,7 @@ class OneCommittedHistory(Invariant):
                     self.breach(f"{partition.key}: node {machine.node_id} has {name(batch)} below HW {mark}")
                     return
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             if isinstance(outcome.write, Truncate | ResetLog) and outcome.log is not None and machine.process:
                 place = (machine.node_id, machine.process.generation, outcome.log.key)
@@ -60,7 +60,7 @@ class ElectableHoldAllCommitted(Invariant):
         super().__init__(checks)
         self._matched: dict[tuple[tuple[int, int], PartitionKey], int] = {}
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         info = self.checks.partition(truth.key)
         if info is not None:
             self._check(truth, info)
@@ -74,7 +74,7 @@ class ElectableHoldAllCommitted(Invariant):
                 if truth is not None and _former(old, topic_id, info.partition) is not info:
                     self._check(truth, info)
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             if isinstance(outcome.write, Truncate | ResetLog) and outcome.log is not None:
                 key = outcome.log.key
@@ -95,7 +95,7 @@ class ElectableHoldAllCommitted(Invariant):
                 self.breach(text + f"leader {info.leader}, ISR {info.isr}, ELR {info.elr}")
                 return
 
-    def _held(self, machine: "Machine", truth: Truth) -> int:
+    def _held(self, machine: Machine, truth: Truth) -> int:
         """Up to where the node's disk has what was committed."""
         place = (machine.disk_id, truth.key)
         row = machine.durable(truth.key)
@@ -119,7 +119,7 @@ class OneLeaderAnEpoch(Invariant):
         super().__init__(checks)
         self._leaders: dict[tuple[PartitionKey, int], tuple[int, int]] = {}
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         if partition.role is not ReplicaRole.LEADING or machine.process is None:
             return
         me = (machine.node_id, machine.process.generation)
@@ -136,7 +136,7 @@ class OneValueAnOffset(Invariant):
         self._values: dict[tuple[PartitionKey, int, int], bytes] = {}
         self._records: dict[tuple[PartitionKey, int, int], Known] = {}
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             write = outcome.write
             if isinstance(write, Append) and outcome.error is None:
@@ -147,7 +147,7 @@ class OneValueAnOffset(Invariant):
                     elif self._values.setdefault(place, batch.payload) != batch.payload:
                         self.breach(f"{write.log.key}: {name(batch)} has another value on node {machine.node_id}")
 
-    def _check_each(self, machine: "Machine", key: PartitionKey, batch: LogBatch) -> None:
+    def _check_each(self, machine: Machine, key: PartitionKey, batch: LogBatch) -> None:
         """Compacted batches are others, of the same records."""
         for known in records_of(batch):
             if self._records.setdefault((key, batch.leader_epoch, known.offset), known) != known:
@@ -169,7 +169,7 @@ class MarksNeverGoBack(Invariant):
         self._acted: dict[tuple[tuple[int, int], PartitionKey], int] = {}
         self._maybe_dropped: set[tuple[tuple[int, int], PartitionKey]] = set()
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         core = partition.shell.core
         if core is None:
             return
@@ -184,7 +184,7 @@ class MarksNeverGoBack(Invariant):
                 self.breach(f"{partition.key}: leader {machine.node_id} went from the start {former} to {told}")
             self._told_starts[partition] = told
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             log = outcome.log
             if isinstance(outcome.write, DropLog) and outcome.error is None:  # should it come back, it begins anew
@@ -202,7 +202,7 @@ class MarksNeverGoBack(Invariant):
                 self.breach(f"{log.key}: acted epoch of node {machine.node_id} went back to {acted}")
             self._acted[place] = acted
 
-    def on_failed_commit(self, machine: "Machine", writes: Sequence[Write]) -> None:
+    def on_failed_commit(self, machine: Machine, writes: Sequence[Write]) -> None:
         self._maybe_dropped.update((machine.disk_id, one.key) for one in writes if isinstance(one, DropLog))
 
 
@@ -213,7 +213,7 @@ class NoIdempotentDuplicate(Invariant):
         super().__init__(checks)
         self._seen: dict[tuple[PartitionKey, int, int, int], int] = {}
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         header = batch.header
         if header.producer_id == -1 or header.control:
             return
@@ -229,7 +229,7 @@ class HighWatermarkNeedsMinIsr(Invariant):
     In the view that it acts on: one that was fenced may hear late that the ISR it led is smaller now.
     """
 
-    def on_extended(self, machine: "Machine", truth: Truth, batch: LogBatch) -> None:
+    def on_extended(self, machine: Machine, truth: Truth, batch: LogBatch) -> None:
         broker = machine.broker
         partition = None if broker is None else broker.replicas.find(truth.key)
         core = None if partition is None else partition.shell.core
@@ -290,7 +290,7 @@ class EndIsCommitted(Invariant):
                 if truth is not None:
                     self._committed.setdefault((truth.key, info.leader_epoch), truth.end)
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         core = partition.shell.core
         if core is None or core.leader is None or not core.leader.end_is_known:
             return
@@ -357,7 +357,7 @@ class SessionEnds(Invariant):
                 for time in (world.scheduler.now, aware_at):
                     world.scheduler.at(time, self._look, world.machines[node_id], node.node_epoch, aware_at)
 
-    def _look(self, machine: "Machine", node_epoch: int, aware_at: float) -> None:
+    def _look(self, machine: Machine, node_epoch: int, aware_at: float) -> None:
         world = self.checks.world
         heard_at = min(world.heard_at.get(machine.node_id, 0.0), aware_at)
         ends_at = heard_at + (world.options.session_timeout_ms + 1) / 1000  # nodes count whole milliseconds
@@ -395,7 +395,7 @@ class DataGoesWithItsTopic(Invariant):
         broker = self.checks.world.machines[node].broker
         return None if broker is None else broker.replicas.node_epoch
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             write = outcome.write
             if (
@@ -454,11 +454,11 @@ class OneMetadataHistory(Invariant):
         self._commands: dict[int, bytes] = {}
         self._images: dict[int, bytes] = {}
 
-    def on_applied(self, machine: "Machine", index: int, command: bytes, image: MetadataImage) -> None:
+    def on_applied(self, machine: Machine, index: int, command: bytes, image: MetadataImage) -> None:
         if self._commands.setdefault(index, command) != command:
             self.breach(f"node {machine.node_id} applied another command at {index}")
 
-    def on_restored(self, machine: "Machine", index: int, image: MetadataImage) -> None:
+    def on_restored(self, machine: Machine, index: int, image: MetadataImage) -> None:
         self.checks.count("snapshots restored")
 
     def at_end(self) -> None:
@@ -474,7 +474,7 @@ class OneMetadataHistory(Invariant):
 class ActsOnPresentRegistration(Invariant):
     """A node leads only under its present registration, and in an epoch granted to it (rule 26)."""
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         broker = machine.broker
         if broker is None or partition.role is not ReplicaRole.LEADING:
             return
@@ -525,7 +525,7 @@ class LeadersKnowTheLogsProducers(Invariant):
         super().__init__(checks)
         self._seen: dict[Any, int] = {}
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         epoch = partition.leader_epoch
         if not partition.is_leader or self._seen.get(partition) == epoch:
             return
@@ -558,7 +558,7 @@ class ReplicasEndEqual(Invariant):
 class NobodyFails(Invariant):
     """No process ends by itself, no replica stops, no callback or task fails, unless a fault made it."""
 
-    def on_lost(self, machine: "Machine") -> None:
+    def on_lost(self, machine: Machine) -> None:
         self.checks.count("processes lost")
 
     def at_end(self) -> None:

@@ -30,7 +30,7 @@ class NothingOwedIsGone(Invariant):
     key is there. No record is gone that is younger than min_compaction_lag_ms.
     """
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         changed = [outcome.log.key for outcome in outcomes if outcome.log is not None and _changes(outcome)]
         for outcome in outcomes:
             if outcome.error is None and isinstance(outcome.write, Compact) and outcome.write.rows:
@@ -47,7 +47,7 @@ class NothingOwedIsGone(Invariant):
             for key in self.checks.partitions():
                 self._check(machine, key)
 
-    def _check(self, machine: "Machine", key: PartitionKey) -> None:
+    def _check(self, machine: Machine, key: PartitionKey) -> None:
         held, truth = machine.durable(key), self.checks.truths.get(key)
         if held is None:
             return
@@ -57,7 +57,7 @@ class NothingOwedIsGone(Invariant):
         if problem:
             self.breach(f"{key}: node {machine.node_id}: {problem}")
 
-    def _misplaced(self, machine: "Machine", key: PartitionKey, held: "Held") -> str:
+    def _misplaced(self, machine: Machine, key: PartitionKey, held: Held) -> str:
         """Worlds with damage replace this."""
         return _misplaced(held)
 
@@ -66,7 +66,7 @@ class NothingOwedIsGone(Invariant):
         is_compacted = _ever_compacted(self.checks, truth.key.topic_id)
         return is_compacted and any(batch.header.transactional for batch in truth.batches)
 
-    def _missing(self, held: "Held", truth: Truth) -> str:
+    def _missing(self, held: Held, truth: Truth) -> str:
         """What is not there and ought to be, or is there and ought not to be."""
         start, end = held.log_start_offset, min(held.log_end_offset, truth.end)
         present: dict[bytes | None, int] = {}
@@ -134,7 +134,7 @@ def _is_whole(batch: LogBatch) -> bool:
     return batch.header.record_count == batch.last_offset - batch.base_offset + 1
 
 
-def _misplaced(held: "Held") -> str:
+def _misplaced(held: Held) -> str:
     """What is wrong with a log, whatever its records are."""
     state, batches = held.state, held.batches
     expected, epoch = state.first_offset, -1
@@ -186,12 +186,12 @@ class StartsMoveForAReason(Invariant):
             if topic.config not in known:
                 known.append(topic.config)
 
-    def on_view(self, machine: "Machine", old: MetadataImage, new: MetadataImage) -> None:
+    def on_view(self, machine: Machine, old: MetadataImage, new: MetadataImage) -> None:
         self._views[machine.host] = new
         if new.topics is not old.topics:
             self._leave(old)
 
-    def on_lost(self, machine: "Machine") -> None:
+    def on_lost(self, machine: Machine) -> None:
         if (view := self._views.pop(machine.host, None)) is not None:
             self._leave(view)
 
@@ -204,14 +204,14 @@ class StartsMoveForAReason(Invariant):
         present = (view.topics[topic_id].config for view in self._views.values() if topic_id in view.topics)
         return self._former.get(topic_id, {}) | dict.fromkeys(present, self.checks.world.scheduler.now)
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             # A log that is filled anew shows a start whose own commit was the last thing before the power went.
             moves = isinstance(outcome.write, MoveStart | ResetLog)
             if moves and outcome.log is not None and outcome.error is None:
                 self._check(machine, outcome.log.key, outcome.log.state.log_start_offset)
 
-    def _check(self, machine: "Machine", key: PartitionKey, start: int) -> None:
+    def _check(self, machine: Machine, key: PartitionKey, start: int) -> None:
         truth = self.checks.truth(key)
         allowed = max(truth.start, truth.trim_asked)
         if start > truth.end:
@@ -262,7 +262,7 @@ def _start_by_size(truth: Truth, retention: Retention) -> int:
 class TrimsLast(Invariant):
     """No leader, of the same leadership or a later one, has a log that begins before a trim that was acknowledged."""
 
-    def on_progress(self, machine: "Machine", partition: Any) -> None:
+    def on_progress(self, machine: Machine, partition: Any) -> None:
         truth = self.checks.truths.get(partition.key)
         if truth is None or not partition.is_leader:
             return
@@ -281,7 +281,7 @@ class ProducersAreKnown(Invariant):
     sent what was cut.
     """
 
-    def on_commit(self, machine: "Machine", outcomes: Sequence[Outcome]) -> None:
+    def on_commit(self, machine: Machine, outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:
             if isinstance(outcome.write, Truncate) and outcome.log is not None:
                 self.checks.truth(outcome.log.key).was_truncated = True

@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 from zlib import crc32
 
 import grpc
@@ -68,7 +68,6 @@ CLIENT_PORT = 9092
 OTHER_CLIENT_PORT = 9091
 PEER_PORT = 9093
 LOG = logging.getLogger(__name__)
-T = TypeVar("T")
 
 
 class ProcessEnded(BaseException):
@@ -80,7 +79,7 @@ class SimWriter:
 
     def __init__(
         self,
-        machine: "Machine",
+        machine: Machine,
         committer: Committer,
         on_commit: Callable[[Sequence[Outcome]], None],
         on_fatal: Callable[[BaseException], None],
@@ -178,7 +177,7 @@ class SimWriter:
         else:
             self._busy = False
 
-    def _perform(self, step: Callable[[], T]) -> T | None:
+    def _perform[T](self, step: Callable[[], T]) -> T | None:
         """Take a step of the committer's; None where it fails."""
         try:
             return step()
@@ -200,7 +199,7 @@ class SimWriter:
 class SimMark(CleanShutdownFile):
     """The mark of an orderly stop, on the simulated disk."""
 
-    def __init__(self, machine: "Machine", durability: str, start_ids: tuple[bytes, ...]) -> None:
+    def __init__(self, machine: Machine, durability: str, start_ids: tuple[bytes, ...]) -> None:
         self._machine = machine
         self._always = durability == "commit"
         marked, machine.clean_mark = machine.clean_mark, b""
@@ -216,7 +215,7 @@ class SimPlatform(HostPlatform):
 
     index_limits = SMALL_LIMITS
 
-    def __init__(self, machine: "Machine") -> None:
+    def __init__(self, machine: Machine) -> None:
         self._machine = machine
         seed = machine.world.process_rng.getrandbits(64)
         self.rng = random.Random(seed)
@@ -333,7 +332,7 @@ def take_from_kafka_too(partition: Partition) -> None:
 class SimBroker(Broker):
     """The real composition; the world watches it."""
 
-    def __init__(self, config: NodeConfig, platform: HostPlatform, machine: "Machine") -> None:
+    def __init__(self, config: NodeConfig, platform: HostPlatform, machine: Machine) -> None:
         super().__init__(config, platform)
         self._machine = machine
         self.is_composed = False
@@ -424,7 +423,7 @@ THREAD_S = ((0.7, 0.0), (0.2, 0.02), (0.08, 0.5), (0.02, 3.0))
 """How likely a thread takes up to so many seconds, where threads are slow."""
 
 
-def _thread_lag(world: "World") -> float:
+def _thread_lag(world: World) -> float:
     if world.is_healed:
         return 0.0
     most_s = world.thread_rng.choices([seconds for _, seconds in THREAD_S], [share for share, _ in THREAD_S])[0]
@@ -434,7 +433,7 @@ def _thread_lag(world: "World") -> float:
 class Process:
     """One run of a node."""
 
-    def __init__(self, machine: "Machine", generation: int) -> None:
+    def __init__(self, machine: Machine, generation: int) -> None:
         world = machine.world
         self.generation = generation
         rng = world.lag_rng
@@ -443,7 +442,7 @@ class Process:
             self.loop.thread_lag = partial(_thread_lag, world)
         self.broker: SimBroker | None = None
 
-    async def run(self, config: NodeConfig, machine: "Machine") -> None:
+    async def run(self, config: NodeConfig, machine: Machine) -> None:
         self.broker = SimBroker(config, machine.platform(machine), machine)
         await self.broker.run()
 
@@ -477,11 +476,11 @@ class Held:
 class Machine:
     """A host with its disks. They stay, processes come and go."""
 
-    platform: Callable[["Machine"], HostPlatform] = SimPlatform
+    platform: Callable[[Machine], HostPlatform] = SimPlatform
     is_namesake = False
     """Whether it is the node of another cluster that has the same name."""
 
-    def __init__(self, world: "World", node_id: int, *, founding: bool, host: str = "") -> None:
+    def __init__(self, world: World, node_id: int, *, founding: bool, host: str = "") -> None:
         self.world = world
         self.node_id = node_id
         self.host = host or host_of(node_id)
@@ -571,7 +570,7 @@ class Machine:
             self._lost()
             self.clean_mark = mark
 
-    def durable(self, key: PartitionKey) -> "Held | None":
+    def durable(self, key: PartitionKey) -> Held | None:
         """What the disk holds of a partition."""
         row = self.disk.row(key)
         return None if row is None else Held(row)
@@ -602,7 +601,7 @@ class Machine:
         task = process.loop.run(process.loop.create_task, process.run(self.config(), self))
         task.add_done_callback(lambda done: self._ended(process, done))
 
-    def _ended(self, process: Process, task: "asyncio.Task[None]") -> None:
+    def _ended(self, process: Process, task: asyncio.Task[None]) -> None:
         if self.process is not process:
             return
         error = None if task.cancelled() else task.exception()

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class Maintenance:
     """One node is stopped in good order because another one, or itself, has said that it may be."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.scheduler.rng("maintenance")
         self._machine = self._rng.choice(list(world.machines.values()))

@@ -27,7 +27,7 @@ class Outage:
     leaders when it has lagged for replica_lag_max_ms.
     """
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._machine: Machine | None = None
         self._term: int | None = None

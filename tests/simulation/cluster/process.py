@@ -184,7 +184,7 @@ class ClientProcess:
             self.fault(f"{what}: {type(error).__name__}: {error}", error)
         return Outcome.UNKNOWN if isinstance(error, OutcomeUnknownError) else Outcome.FAILED
 
-    def look_after(self, tasks: "list[asyncio.Task[None]]") -> None:
+    def look_after(self, tasks: list[asyncio.Task[None]]) -> None:
         """Tasks that live as long as their client must not end before it."""
         for task in tasks:
             if task.done():

@@ -20,7 +20,7 @@ class ElectionSafety(Invariant):
         super().__init__(checks)
         self._leaders: dict[int, int] = {}
 
-    def on_round(self, machine: "Machine", raft: "SimRaft") -> None:
+    def on_round(self, machine: Machine, raft: SimRaft) -> None:
         core: Any = raft.raft
         if core._isLeader():
             term = core.raftCurrentTerm
@@ -38,7 +38,7 @@ class OneCommittedLog(Invariant):
         self._seen: dict[tuple[int, int], int] = {}  # (node, generation) -> commit index
         self._led: dict[int, int] = {}  # node -> last term that was looked at
 
-    def on_round(self, machine: "Machine", raft: "SimRaft") -> None:
+    def on_round(self, machine: Machine, raft: SimRaft) -> None:
         core: Any = raft.raft
         place, now = (machine.node_id, machine.generations), core.raftCommitIndex
         before = self._seen.get(place, 0)
@@ -50,7 +50,7 @@ class OneCommittedLog(Invariant):
             self._led[machine.node_id] = term
             self._leads(machine, raft, term)
 
-    def _moved(self, machine: "Machine", raft: "SimRaft", before: int, now: int) -> None:
+    def _moved(self, machine: Machine, raft: SimRaft, before: int, now: int) -> None:
         log, core = raft.journal, raft.raft
         who = f"of node {machine.node_id}"
         if now < before:
@@ -68,7 +68,7 @@ class OneCommittedLog(Invariant):
                 self.breach(f"node {machine.node_id} committed another entry at {index}")
                 return
 
-    def _leads(self, machine: "Machine", raft: "SimRaft", term: int) -> None:
+    def _leads(self, machine: Machine, raft: SimRaft, term: int) -> None:
         log = raft.journal
         first = log[0].index
         for index, (entry_term, command, committed_in) in self._committed.items():
@@ -87,7 +87,7 @@ class TermIsDurable(Invariant):
         super().__init__(checks)
         self._spoken: dict[tuple[bytes, int], int] = {}
 
-    def on_send(self, machine: "Machine", peer: int, message: Message) -> None:
+    def on_send(self, machine: Machine, peer: int, message: Message) -> None:
         term = message.get("term")
         if term is None:
             return
@@ -109,7 +109,7 @@ class VoteIsDurable(Invariant):
         super().__init__(checks)
         self._votes: dict[tuple[int, int], int] = {}  # (term, voter) -> candidate
 
-    def on_send(self, machine: "Machine", peer: int, message: Message) -> None:
+    def on_send(self, machine: Machine, peer: int, message: Message) -> None:
         kind = message["type"]
         if kind not in {"request_vote", "response_vote"}:
             return
@@ -124,7 +124,7 @@ class VoteIsDurable(Invariant):
 class AckIsDurable(Invariant):
     """What a follower acknowledges is on its disk, as it is in its log."""
 
-    def on_send(self, machine: "Machine", peer: int, message: Message) -> None:
+    def on_send(self, machine: Machine, peer: int, message: Message) -> None:
         if message["type"] != "next_node_idx" or not message["success"]:
             return
         disk, broker = machine.journal_disk, machine.broker
@@ -147,7 +147,7 @@ class OnlyAdmittedVote(Invariant):
         self._newest: tuple[int, VoterSet | None] = (0, None)
         """The last committed change, and who votes since."""
 
-    def on_round(self, machine: "Machine", raft: "SimRaft") -> None:
+    def on_round(self, machine: Machine, raft: SimRaft) -> None:
         core: Any = raft.raft
         stack: list[tuple[int, VoterSet]] = core._configurations
         if self._seen.get(machine.node_id) is not stack[-1]:
@@ -158,7 +158,7 @@ class OnlyAdmittedVote(Invariant):
             if self._newest[0] < index <= core.raftCommitIndex:
                 self._newest = (index, membership)
 
-    def on_send(self, machine: "Machine", peer: int, message: Message) -> None:
+    def on_send(self, machine: Machine, peer: int, message: Message) -> None:
         if message["type"] == "append_entries":
             for entry in message["entries"]:
                 if entry.command[:1] == MEMBERSHIP:
@@ -166,7 +166,7 @@ class OnlyAdmittedVote(Invariant):
         elif message["type"] in {"request_vote", "response_vote", "pre_vote_answer"} and message.get("granted", True):
             self._check(machine)
 
-    def _check(self, machine: "Machine") -> None:
+    def _check(self, machine: Machine) -> None:
         disk, newest = machine.journal_disk, self._newest[1]
         ours = disk.identity.journal_id
         if not disk.founding and ours not in self._named:

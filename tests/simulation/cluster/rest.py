@@ -40,7 +40,7 @@ def _unrest_of(checks: Checks, key: PartitionKey) -> str | None:
     return None
 
 
-def _latest(held: "Held") -> dict[bytes | None, int]:
+def _latest(held: Held) -> dict[bytes | None, int]:
     """Of each key the offset of its latest record. Deleted keys are left out, whether or not the tombstone is there."""
     latest = {}
     for batch in held.batches:

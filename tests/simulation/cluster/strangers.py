@@ -55,7 +55,7 @@ class _Unwatched:
 class _Surroundings:
     """The world as a stranger has it."""
 
-    def __init__(self, world: "World", node_id: int, cluster_id: str) -> None:
+    def __init__(self, world: World, node_id: int, cluster_id: str) -> None:
         self._world = world
         self.cluster_id = cluster_id
         self.checks = _Unwatched()
@@ -71,7 +71,7 @@ class _Surroundings:
 class _Witness(grpc.aio.ServerInterceptor):
     """The innermost interceptor of a stranger: it sees what reaches a handler."""
 
-    def __init__(self, world: "World", allowed: Sequence[str]) -> None:
+    def __init__(self, world: World, allowed: Sequence[str]) -> None:
         self._world = world
         self._allowed = allowed
 
@@ -101,7 +101,7 @@ class Stranger(Machine):
 
     platform = _StrangerPlatform
 
-    def __init__(self, world: "World", node_id: int) -> None:
+    def __init__(self, world: World, node_id: int) -> None:
         self.is_namesake = world.scheduler.rng("strangers").random() < NAMESAKES
         cluster_id = world.cluster_id if self.is_namesake else "other"
         surroundings: Any = _Surroundings(world, node_id, cluster_id)
@@ -124,7 +124,7 @@ class Stranger(Machine):
 class Strangers:
     """One for each node of a world whose nodes move."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._machines = {machine.host: machine for machine in world.machines.values()}
         moving = world.machines.values() if world.options.new_addresses else ()

@@ -77,7 +77,7 @@ class ProbingClient(ClientProcess):
 class Workload:
     """Starts the clients, does to topics what the plan says, and ends in good order."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.history = History()
         self.topics = Topics()

@@ -43,7 +43,7 @@ class Request:
 class Clients:
     """They submit, wait for a while, and some try again with another node."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.requests: list[Request] = []
         self._numbers = 0
@@ -110,7 +110,7 @@ class Clients:
 class Operator:
     """Changes the configuration, and sees to it that a voter with a new journal is admitted."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._waits_until = 0.0  # for the answer to the last step
 

@@ -19,7 +19,7 @@ RETURN_S = 0.05  # after which who lost power in a storm is back
 class Faults:
     """All kinds of actions on one world."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
 
     # --- processes ---------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ class Stream:
 
     __slots__ = ("arrival", "held", "hung", "keeps", "network", "open", "receiver", "sender")
 
-    def __init__(self, network: "Network", sender: int, receiver: int) -> None:
+    def __init__(self, network: Network, sender: int, receiver: int) -> None:
         self.network = network
         self.sender = sender
         self.receiver = receiver

@@ -34,7 +34,7 @@ class Ledger:
     A command is "number.attempt"; with an "r" before it, it is tried again until it is acknowledged, and counts once.
     """
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self.node = node
         self.count = 0
         self.digest = 0
@@ -73,7 +73,7 @@ class Node:
     journal: Any
     machine: Any
 
-    def __init__(self, world: "World", node_id: int, *, founding: bool) -> None:
+    def __init__(self, world: World, node_id: int, *, founding: bool) -> None:
         self.world = world
         self.id = node_id
         self.disks = 0

@@ -124,7 +124,7 @@ class Options:
     lmdb: Path | None = None  # also keep each journal in LMDB, below this folder
 
     @classmethod
-    def of(cls, seed: int, **given: Any) -> "Options":
+    def of(cls, seed: int, **given: Any) -> Options:
         """The seed's, with what is given in place of what is drawn."""
         rng = random.Random(seed ^ 0x5EED)
         profile = dict(PROFILES[profile_of(seed)])

@@ -28,7 +28,7 @@ NEW_DISK_S = 0.5
 class Wishes:
     """What the metadata would say of the voters, and the next step."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._recorded = {node_id: node_id <= world.options.voters for node_id in range(1, world.options.nodes + 1)}
         self._wish: PendingVoterChange | None = None

@@ -151,7 +151,7 @@ class World:
 
     # --- running -----------------------------------------------------------------------------------------------------
 
-    def run(self) -> "World":
+    def run(self) -> World:
         """Run the plan, heal, and check that everything converges."""
         patched, library.monotonicTime = library.monotonicTime, lambda: self.now
         try:

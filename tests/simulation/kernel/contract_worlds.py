@@ -41,7 +41,7 @@ class RealWorld:
         self._channels: list[Any] = []
         self._server: Any = None
 
-    def run(self, scenario: Callable[["RealWorld"], Awaitable[None]]) -> None:
+    def run(self, scenario: Callable[[RealWorld], Awaitable[None]]) -> None:
         async def whole() -> None:
             async with asyncio.timeout(LIMIT_S):
                 try:
@@ -93,7 +93,7 @@ class SimWorld:
         self.served = SimLoop(self.scheduler, "s", lambda: 1e-5 + 1e-4 * rng.random())
         self.server: SimServer | None = None
 
-    def run(self, scenario: Callable[["SimWorld"], Awaitable[None]]) -> None:
+    def run(self, scenario: Callable[[SimWorld], Awaitable[None]]) -> None:
         async def whole() -> None:
             async with asyncio.timeout(LIMIT_S):
                 await scenario(self)

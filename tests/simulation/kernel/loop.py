@@ -61,7 +61,7 @@ class SimTask(asyncio.Task[Any]):
     """Hashed by its number, so that sets of tasks have the same order in every run."""
 
     def __init__(
-        self, coro: Coroutine[Any, Any, Any], loop: "SimLoop", name: str, context: Context | None, number: int
+        self, coro: Coroutine[Any, Any, Any], loop: SimLoop, name: str, context: Context | None, number: int
     ) -> None:
         self.number = number
         super().__init__(coro, loop=loop, name=name, context=context)
@@ -148,7 +148,7 @@ class SimLoop(_Base):
             self._is_due = True
             self._scheduler.at(self._scheduler.now, self._turn)
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
     def get_task_factory(self) -> None:
@@ -156,7 +156,7 @@ class SimLoop(_Base):
 
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None
-    ) -> "asyncio.Task[Any]":
+    ) -> asyncio.Task[Any]:
         if self._closed:
             coro.close()
             coro = _nothing()
@@ -170,14 +170,14 @@ class SimLoop(_Base):
                 self._many_tasks = 32 + 2 * len(self._tasks)
         return task
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         future = self.create_future()
         if not self._closed:
             slow = self.thread_lag() if self.thread_lag is not None else 0.0
             self._scheduler.after(self._lag() + 1e-4 + slow, self._execute, future, func, args)
         return future
 
-    def _execute(self, future: "asyncio.Future[Any]", func: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    def _execute(self, future: asyncio.Future[Any], func: Callable[..., Any], args: tuple[Any, ...]) -> None:
         if self._closed or future.done():
             return
         if self._scheduler.now < self.paused_until:
@@ -203,14 +203,14 @@ class SimLoop(_Base):
         elif not self._closed:
             self._scheduler.after(HUNG_POLL_S, self._hang, is_over, *work)
 
-    def _settle(self, settle: Callable[[Any], None], future: "asyncio.Future[Any]", value: object) -> None:
+    def _settle(self, settle: Callable[[Any], None], future: asyncio.Future[Any], value: object) -> None:
         """Hand over what a thread has found: at once, or while other things have happened."""
         if self.thread_lag is None:
             settle(value)
         else:
             self._scheduler.after(self.thread_lag(), self._arrive, settle, future, value)
 
-    def _arrive(self, settle: Callable[[Any], None], future: "asyncio.Future[Any]", value: object) -> None:
+    def _arrive(self, settle: Callable[[Any], None], future: asyncio.Future[Any], value: object) -> None:
         if self._closed or future.done():
             return
         if self._scheduler.now < self.paused_until:
@@ -308,12 +308,12 @@ def _nothing_to_do() -> None:
     """Stand in for a callback that was cancelled."""
 
 
-def _dispose_all(scheduler: Scheduler, tasks: "list[asyncio.Task[Any]]") -> None:
+def _dispose_all(scheduler: Scheduler, tasks: list[asyncio.Task[Any]]) -> None:
     for task in tasks:
         _dispose(scheduler, task)
 
 
-def _dispose(scheduler: Scheduler, task: "asyncio.Task[Any]") -> None:
+def _dispose(scheduler: Scheduler, task: asyncio.Task[Any]) -> None:
     """End a task of a dead process without a word. Its `finally` blocks run; they reach nothing."""
     task._log_destroy_pending = False  # type: ignore[attr-defined]
     coroutine: Any = task.get_coro()

@@ -70,7 +70,7 @@ class End:
         "user_timeout_s",
     )
 
-    def __init__(self, connection: "Connection", host: str) -> None:
+    def __init__(self, connection: Connection, host: str) -> None:
         self.connection = connection
         self.host = host
         self.address = connection.network.address_of(host)
@@ -108,7 +108,7 @@ class Connection:
 
     __slots__ = ("dialed", "network", "port", "served")
 
-    def __init__(self, network: "Network", dialing: str, serving: str, port: int) -> None:
+    def __init__(self, network: Network, dialing: str, serving: str, port: int) -> None:
         self.network = network
         self.port = port
         self.dialed = End(self, dialing)
@@ -158,7 +158,7 @@ class _Fin:
 class _Answer:
     """The dialing side learns that the connection stands."""
 
-    answer: Callable[["End | str"], None]
+    answer: Callable[[End | str], None]
 
 
 class Network:

@@ -38,7 +38,7 @@ class Call:
     """What all calls have."""
 
     def __init__(
-        self, method: "Method", request: Any, timeout: float | None, metadata: tuple[Any, ...], *, wait_for_ready: bool
+        self, method: Method, request: Any, timeout: float | None, metadata: tuple[Any, ...], *, wait_for_ready: bool
     ) -> None:
         channel = method.channel
         self.wait_for_ready = wait_for_ready
@@ -72,7 +72,7 @@ class Call:
 
     # ---- what the channel tells
 
-    def begin(self, transport: "Transport") -> None:
+    def begin(self, transport: Transport) -> None:
         """Send the first frame; with a unary request it is the only one."""
         if self._status is not None:
             return
@@ -86,7 +86,7 @@ class Call:
             self._outgoing = Outgoing(self._loop, transport.wire, self._number)
             self._wake()
 
-    def _begun(self, transport: "Transport") -> None:
+    def _begun(self, transport: Transport) -> None:
         """Take the connection."""
 
     def take(self, frame: Frame) -> None:

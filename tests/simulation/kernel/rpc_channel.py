@@ -50,7 +50,7 @@ LOST = {
 class ChannelCall(Protocol):
     """What the channel tells a call."""
 
-    def begin(self, transport: "Transport") -> None:
+    def begin(self, transport: Transport) -> None:
         """Send the call's first frame."""
 
     def finish(self, code: grpc.StatusCode, details: str, trailing: tuple[Any, ...] = ()) -> None:
@@ -76,7 +76,7 @@ class OpenStreamError(Exception):
 class Transport:
     """One connection and the calls on it; it may outlive its use by the channel, after the server's GOAWAY."""
 
-    def __init__(self, channel: "SimChannel", end: End, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, channel: SimChannel, end: End, loop: asyncio.AbstractEventLoop) -> None:
         self.wire = Wire(end, loop, channel.keepalive, lambda: bool(self.calls))
         self.calls: dict[int, ChannelCall] = {}
         self._channel = channel
@@ -341,7 +341,7 @@ class SimChannel:
         self.pending.clear()
         self.deadlines.close()
 
-    async def __aenter__(self) -> "SimChannel":
+    async def __aenter__(self) -> SimChannel:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -355,7 +355,7 @@ class SimChannel:
         request_serializer: Callable[[Any], bytes] | None = None,
         response_deserializer: Callable[[bytes], Any] | None = None,
         _registered_method: bool = False,
-    ) -> "Method":
+    ) -> Method:
         return Method(self, method, request_serializer, response_deserializer, "uu")
 
     def unary_stream(
@@ -364,7 +364,7 @@ class SimChannel:
         request_serializer: Callable[[Any], bytes] | None = None,
         response_deserializer: Callable[[bytes], Any] | None = None,
         _registered_method: bool = False,
-    ) -> "Method":
+    ) -> Method:
         return Method(self, method, request_serializer, response_deserializer, "us")
 
     def stream_unary(
@@ -373,7 +373,7 @@ class SimChannel:
         request_serializer: Callable[[Any], bytes] | None = None,
         response_deserializer: Callable[[bytes], Any] | None = None,
         _registered_method: bool = False,
-    ) -> "Method":
+    ) -> Method:
         return Method(self, method, request_serializer, response_deserializer, "su")
 
     def stream_stream(
@@ -382,5 +382,5 @@ class SimChannel:
         request_serializer: Callable[[Any], bytes] | None = None,
         response_deserializer: Callable[[bytes], Any] | None = None,
         _registered_method: bool = False,
-    ) -> "Method":
+    ) -> Method:
         return Method(self, method, request_serializer, response_deserializer, "ss")

@@ -27,7 +27,7 @@ class Method:
 
     def __init__(
         self,
-        channel: "SimChannel",
+        channel: SimChannel,
         name: str,
         encode: Callable[[Any], bytes] | None,
         decode: Callable[[bytes], Any] | None,
@@ -101,7 +101,7 @@ class _StreamCall(Call):
         self._reads = False
         super().__init__(method, request, timeout, metadata, wait_for_ready=wait_for_ready)
 
-    def _begun(self, transport: "Transport") -> None:
+    def _begun(self, transport: Transport) -> None:
         self._incoming.connect(transport.wire, self._number)
 
     def _message(self, payload: bytes) -> None:

@@ -23,7 +23,7 @@ LOG = logging.getLogger(__name__)
 class ServerCall:
     """One call, and the context that its handler gets."""
 
-    def __init__(self, connection: "ServerConnection", frame: Frame) -> None:
+    def __init__(self, connection: ServerConnection, frame: Frame) -> None:
         _, number, method, metadata, timeout, payload = frame
         loop = connection.loop
         self.method: str = method
@@ -173,7 +173,7 @@ class ServerCall:
             self._status_sent = True
             self._connection.wire.send((STATUS, self._number, code, details, trailing, payload))
 
-    async def run(self, server: "SimServer") -> None:
+    async def run(self, server: SimServer) -> None:
         """Find the handler and perform it."""
         self._running = True
         try:

@@ -33,7 +33,7 @@ class KeepaliveOptions:
     min_ping_interval_s: float
 
     @classmethod
-    def of(cls, options: Options, *, is_client: bool) -> "KeepaliveOptions":
+    def of(cls, options: Options, *, is_client: bool) -> KeepaliveOptions:
         given = dict(options)
         time_ms = given.get("grpc.keepalive_time_ms", math.inf if is_client else TWO_HOURS_MS)
         timeout_s = given.get("grpc.keepalive_timeout_ms", 20_000) / 1000

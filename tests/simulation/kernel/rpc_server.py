@@ -49,7 +49,7 @@ class HandlerCallDetails(grpc.HandlerCallDetails):
 class ServerConnection:
     """One connection that was accepted, and its calls."""
 
-    def __init__(self, server: "SimServer", end: End, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, server: SimServer, end: End, loop: asyncio.AbstractEventLoop) -> None:
         self.server = server
         self.end = end
         self.loop = loop
@@ -190,7 +190,7 @@ class SimServer:
             connection.wire.close()
         self.connections.clear()
 
-    def _tasks(self) -> "list[asyncio.Task[None]]":
+    def _tasks(self) -> list[asyncio.Task[None]]:
         return [call.task for call in self.active if call.task is not None]
 
     async def wait_for_termination(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109  grpc's name

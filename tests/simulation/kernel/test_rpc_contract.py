@@ -170,7 +170,7 @@ async def read_on(call: Any, into: list[bytes]) -> None:
         into.append(message)
 
 
-async def blocked_writer(call: Any) -> "asyncio.Task[None]":
+async def blocked_writer(call: Any) -> asyncio.Task[None]:
     """A task that writes and cannot go on, because nobody reads."""
     written = 0
 

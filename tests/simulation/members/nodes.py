@@ -58,7 +58,7 @@ class Term:
     client_assigned: ClientAssignedGroupManager
     leader_epoch: int
     began_ms: int = field(default_factory=monotonic_ms)
-    heard: dict[str, "Socket"] = field(default_factory=dict)
+    heard: dict[str, Socket] = field(default_factory=dict)
     """The connection of each member's latest request."""
     left: set[str] = field(default_factory=set)
     """The members whose latest request was a leave that it has accepted."""

@@ -47,7 +47,7 @@ MIRROR = str(MirrorSetting(MirrorOrigin("source", "topic", bytes(16)), TOKEN))
 OBSERVER = 4
 HOUR = {"seconds": 3_600}
 
-WRITES: dict[str, tuple[Callable[..., Awaitable["Write"]], int]] = {}
+WRITES: dict[str, tuple[Callable[..., Awaitable[Write]], int]] = {}
 """By the name of the call: what prepares one, and how many a world makes."""
 
 

@@ -40,7 +40,7 @@ class Worker:
         self._limit_s = limit_s
         self._process: Process | None = None
 
-    async def __aenter__(self) -> "Worker":
+    async def __aenter__(self) -> Worker:
         return self
 
     async def __aexit__(self, *_: object) -> None:

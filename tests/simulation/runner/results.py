@@ -42,7 +42,7 @@ class Tally:
         elif report.seed % SAMPLE == 0:
             self.samples[report.seed] = report.hash
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         """Add another tally."""
         self.worlds += other.worlds
         self.events += other.events

@@ -9,7 +9,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from enum import Enum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from penstock.storage import (
     CommitFailedError,
@@ -39,10 +39,7 @@ class Fault(Enum):
     POWER_AFTER = (True, PowerLoss)
 
 
-Copy = TypeVar("Copy")
-
-
-class Disk(ABC, Generic[Copy]):
+class Disk[Copy](ABC):
     """A disk, with or without a store on it. `copy` and `restore` take and put back all that it holds."""
 
     def __init__(self, durability: str = "commit") -> None:
@@ -113,7 +110,7 @@ class Disk(ABC, Generic[Copy]):
 class FaultyCommitter(Committer):
     """A committer that fails as its disk is armed; after that nothing is written any more."""
 
-    def __init__(self, disk: "Disk[Any]", inner: Committer) -> None:
+    def __init__(self, disk: Disk[Any], inner: Committer) -> None:
         self._disk = disk
         self._inner = inner
         self._syncs = disk.durability != "commit"

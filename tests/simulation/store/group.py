@@ -436,7 +436,7 @@ class MemoryGroup:
             self._starts = self._starts[self._starts.index(write.start_id) :]
 
     # Of the class and not of each group: one is made for every commit.
-    _performs: ClassVar[dict[type, Callable[["MemoryGroup", Any], Log | None]]] = {
+    _performs: ClassVar[dict[type, Callable[[MemoryGroup, Any], Log | None]]] = {
         Append: _append,
         CheckpointHighWatermark: _checkpoint,
         ActIn: _act_in,

@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from types import SimpleNamespace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.storage import (
     BatchSummary,
@@ -41,7 +41,6 @@ from penstock.storage.search import hidden_ranges, records_of
 from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import ReserveUse
 
-T = TypeVar("T")
 Undo = tuple[int, ProducerState | None, int]
 """Producer id, what its batch replaced, and of a marker where its transaction began."""
 
@@ -110,7 +109,7 @@ class MemoryLog(Log):
 
     __slots__ = ("_store", "row")
 
-    def __init__(self, store: "MemoryStore", row: Row) -> None:
+    def __init__(self, store: MemoryStore, row: Row) -> None:
         self._store = store
         self.key = row.key
         self.local = row.local
@@ -156,7 +155,7 @@ class MemoryLog(Log):
             found.append(batch)
         return found
 
-    def look(self, read: Callable[[Any], T]) -> T:
+    def look[T](self, read: Callable[[Any], T]) -> T:
         """See Log. The snapshot serves a leader's check of its log. It has no heads, since nothing here is repaired."""
         row, head = self._present(), SimpleNamespace(undo=None, tombstones_since_ms=None)
 
@@ -236,7 +235,9 @@ class MemoryLog(Log):
         row = self._present()
         return list(islice(_summaries(row, max(start, row.state.first_offset), end), limit))
 
-    def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False) -> T:
+    def look_at_oldest[T](
+        self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False
+    ) -> T:
         """See Log."""
         row = self._present()
         batches = row.batches[row.first : row.stop]

@@ -80,7 +80,7 @@ class _Unsynced:
 class Volume:
     """The folder of one store."""
 
-    mounted: ClassVar[list["Volume"]] = []
+    mounted: ClassVar[list[Volume]] = []
     _hooks: ClassVar[contextlib.ExitStack] = contextlib.ExitStack()
 
     def __init__(self, path: Path, rng: random.Random) -> None:
@@ -418,7 +418,7 @@ class _Environment:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
 
-    def __enter__(self) -> "_Environment":
+    def __enter__(self) -> _Environment:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -430,7 +430,7 @@ class _Environment:
         txn = self._real.begin(write=write, **options)
         return _Transaction(txn, self._commit) if write else txn
 
-    def open_db(self, name: bytes, txn: "_Transaction | None" = None, **options: Any) -> Any:
+    def open_db(self, name: bytes, txn: _Transaction | None = None, **options: Any) -> Any:
         return self._real.open_db(name, txn=txn and txn._real, **options)
 
     def copyfd(self, descriptor: int, **options: Any) -> None:
@@ -465,7 +465,7 @@ class _Transaction:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
 
-    def __enter__(self) -> "_Transaction":
+    def __enter__(self) -> _Transaction:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:

@@ -53,7 +53,7 @@ class Membership:
         """See GroupMembershipManager."""
         return self.removed
 
-    def serving_core(self, group_id: str) -> "Membership":
+    def serving_core(self, group_id: str) -> Membership:
         """See GroupMembershipManager."""
         return self
 

@@ -41,7 +41,7 @@ class Request(NamedTuple):
 class Connection:
     """Requests arrive when the world says so, in their order. Answers are in order too."""
 
-    def __init__(self, node: "KafkaNode", number: int) -> None:
+    def __init__(self, node: KafkaNode, number: int) -> None:
         self.node = node
         self.info = kafka_api.ConnectionState(number, "127.0.0.1")
         self.is_open = True

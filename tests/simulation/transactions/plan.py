@@ -3,9 +3,8 @@
 import random
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 STEPS = 420
 _MULTIPLIER, _INCREMENT, _MASK = 6364136223846793005, 1442695040888963407, (1 << 64) - 1
 
@@ -60,7 +59,7 @@ class Dice:
         """Draw something that happens once in so many times."""
         return self.below(number) == 0
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         """Draw one of these."""
         return items[self.below(len(items))]
 

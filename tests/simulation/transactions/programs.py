@@ -13,7 +13,7 @@ class Work:
     """One transaction, as its program sees it."""
 
     number: int
-    program: "Program"
+    program: Program
     identity: TransactionKey
     position: int
     """Of the record that it reads."""

@@ -6,7 +6,7 @@ Messages come late, twice or never. Coordinators that were replaced have the met
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.transaction.coordinator import (
@@ -52,7 +52,6 @@ READ = GroupPartition(INPUT, 0)
 LOST = PenstockError(Reason.OUTCOME_UNKNOWN, "the answer was lost")
 MOVED = PenstockError(Reason.NOT_LEADER, "another node leads")
 
-T = TypeVar("T")
 Ended = Callable[[PenstockError | None], None]
 
 
@@ -78,7 +77,7 @@ def _ignore(*answer: object) -> None:
     del answer
 
 
-def _each(waiting: list[T], act: Callable[[T, Dice], None], dice: Dice) -> bool:
+def _each[T](waiting: list[T], act: Callable[[T, Dice], None], dice: Dice) -> bool:
     """Take one of these, or all."""
     chosen = [waiting.pop(dice.below(len(waiting)))] if waiting and dice.one_in(3) else waiting[:]
     waiting[:] = [one for one in waiting if one not in chosen]

@@ -89,7 +89,7 @@ class Postgres:
     def _refusal(self) -> list[str]:
         return self._ask("select 1").stderr.splitlines()
 
-    def _ask(self, sql: str) -> "subprocess.CompletedProcess[str]":
+    def _ask(self, sql: str) -> subprocess.CompletedProcess[str]:
         command = [*self._psql, f"--command={sql}"]
         return subprocess.run(
             command, env=self._environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False

@@ -15,7 +15,7 @@ from functools import partial
 from http import HTTPStatus
 from http.client import HTTPSConnection
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -37,7 +37,6 @@ TOKEN = secrets.token_hex()
 _TRUST = ssl.create_default_context(cadata=AUTHORITY.certificate.public_bytes(PEM).decode())
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 
 until = partial(waiting.wait_until, timeout_s=WAIT_S, every_s=0.5)

@@ -39,7 +39,7 @@ class Traffic:
         self.output: dict[Program, list[tuple[str, float]]] = {program: [] for program in programs}
         """Each committed value, with the time at which it could be read."""
 
-    def __enter__(self) -> "Traffic":
+    def __enter__(self) -> Traffic:
         outputs = [TopicPartition(topic, n, OFFSET_BEGINNING) for topic in self._programs for n in range(PARTITIONS)]
         self._consumer.assign(outputs)
         self._thread.start()

@@ -58,7 +58,7 @@ class System:
     """The transactions of these clients may hang for good if their coordinator dies while they use it."""
 
     @classmethod
-    def of_penstock(cls, cluster: DevCluster) -> "System":
+    def of_penstock(cls, cluster: DevCluster) -> System:
         def restart() -> None:
             cluster.start([VICTIM])
             cluster.wait_serving()
@@ -68,7 +68,7 @@ class System:
         )
 
     @classmethod
-    def of_kafka(cls, brokers: Brokers) -> "System":
+    def of_kafka(cls, brokers: Brokers) -> System:
         """Kafka removes a tombstone only when more records come."""
         hanging = [Client.KAFKA_PYTHON, Client.LIBRDKAFKA]
         return cls(brokers.bootstrap, lambda: brokers.kill_one(VICTIM), brokers.launch, contents.OVERWRITTEN, hanging)
@@ -211,7 +211,7 @@ class System:
                 elif message.error().code() == KafkaError._PARTITION_EOF:
                     unfinished.discard(message.partition())
 
-    def _consumer(self, **settings: object) -> "closing[Consumer]":
+    def _consumer(self, **settings: object) -> closing[Consumer]:
         return closing(Consumer(self._settings | {"group.id": "audit", "enable.auto.commit": False} | settings))
 
     @property

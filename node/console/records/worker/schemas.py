@@ -38,7 +38,7 @@ class _Source(NamedTuple):
 
     format: Format
     text: str
-    uses: tuple[tuple[str, "_Source"], ...]
+    uses: tuple[tuple[str, _Source], ...]
 
     def schema_text(self) -> SchemaText:
         return SchemaText(self.format, self.text, {name: used.schema_text() for name, used in self.uses})

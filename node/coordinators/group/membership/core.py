@@ -750,7 +750,7 @@ class ConsumerGroupCore:
         return not_a_member(self.group_id, member_id, removal, returning=returning)
 
 
-def group_state(group: ConsumerGroupMetadata) -> "group_service_pb2.GroupState.ValueType":
+def group_state(group: ConsumerGroupMetadata) -> group_service_pb2.GroupState.ValueType:
     """Return the state of a group, from the metadata of any node."""
     if not group.members:
         return group_service_pb2.GROUP_STATE_EMPTY

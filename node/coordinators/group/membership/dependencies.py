@@ -110,7 +110,7 @@ class CommittedOffsetStore(Protocol):
         """Return a durable committed offset, or None."""
         ...
 
-    def commit(self, request: pb.CommitOffsetsRequest, client_id: str) -> "Awaitable[list[pb.OffsetCommitResult]]":
+    def commit(self, request: pb.CommitOffsetsRequest, client_id: str) -> Awaitable[list[pb.OffsetCommitResult]]:
         """Begin a commit. The checks run before this returns. Raises PenstockError for a malformed request."""
         ...
 

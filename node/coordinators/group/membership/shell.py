@@ -212,7 +212,7 @@ class GroupMembershipManager:
         self.on_fault: Callable[[BaseException], None] = lambda _: None
         """Called when timers or changes have stopped because of an unexpected error. The coordinator sets it."""
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (fault := task.exception()) is not None:
             self.on_fault(fault)
 

@@ -8,7 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
 from penstock.node.coordinators.group.membership.dependencies import CommittedOffsetStore
@@ -55,9 +55,6 @@ class GroupMemberStream(Protocol):
         ...
 
 
-Opened = TypeVar("Opened", bound=GroupMemberStream)
-
-
 class MemberStreamRegistry:
     """The open streams by number."""
 
@@ -65,7 +62,7 @@ class MemberStreamRegistry:
         self._streams: dict[int, GroupMemberStream] = {}
         self._last = 0
 
-    def open(self, create: Callable[[int], Opened]) -> Opened:
+    def open[Opened: GroupMemberStream](self, create: Callable[[int], Opened]) -> Opened:
         """Create a stream with the next number."""
         self._last += 1
         stream = create(self._last)
@@ -160,7 +157,7 @@ class JoinStreamWriter:
                 Reason.OVERLOADED, f"{MAX_COMMITS} commits of this stream are unanswered: wait for their results first"
             )
 
-    def send_commit_result(self, sequence: int, results: "asyncio.Future[list[pb.OffsetCommitResult]]") -> None:
+    def send_commit_result(self, sequence: int, results: asyncio.Future[list[pb.OffsetCommitResult]]) -> None:
         """Send a commit's results once they are known, after those of earlier commits."""
         self._commits.append((sequence, results))
         results.add_done_callback(lambda _: self._changed.set())

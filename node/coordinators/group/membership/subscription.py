@@ -55,7 +55,7 @@ class SubscribableTopics:
     _matched: dict[str, frozenset[bytes]] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @classmethod
-    def of(cls, topics: Iterable[TopicInfo]) -> "SubscribableTopics":
+    def of(cls, topics: Iterable[TopicInfo]) -> SubscribableTopics:
         """Return the catalog of these topics."""
         readable = [topic for topic in topics if not topic.internal]
         return cls(
@@ -78,7 +78,7 @@ class SubscribableTopics:
                 self._matched[pattern] = topic_ids
         return topic_ids
 
-    def changed_since(self, former: "SubscribableTopics") -> frozenset[str]:
+    def changed_since(self, former: SubscribableTopics) -> frozenset[str]:
         """Return the names of the topics that were created or deleted, or got more partitions."""
         changed = self.counts.items() ^ former.counts.items()
         return frozenset(self.names.get(topic_id) or former.names[topic_id] for topic_id, _ in changed)

@@ -88,7 +88,7 @@ def with_full_store(described: pb.MirroredTopic, topic: TopicInfo, node_id: int)
     return described
 
 
-def _status(topic: TopicInfo, reports: Sequence[MirrorReport], now_ms: int) -> "pb.MirrorStatus.ValueType":
+def _status(topic: TopicInfo, reports: Sequence[MirrorReport], now_ms: int) -> pb.MirrorStatus.ValueType:
     if mirror_of(topic).is_closing:
         return pb.MIRROR_STATUS_PROMOTING
     if any(report.stop_cause for report in reports):

@@ -156,7 +156,7 @@ class PendingOffsetCommit:
             self._errors[index] = self._errors[index] or error
         self._settle(indexes)
 
-    def _settle(self, indexes: "Sequence[int] | dict[int, PenstockError]") -> None:
+    def _settle(self, indexes: Sequence[int] | dict[int, PenstockError]) -> None:
         self._unsettled.difference_update(indexes)
         if not self._unsettled and not self.answer.done():
             self.answer.set_result([_result(error) for error in self._errors])
@@ -281,7 +281,7 @@ class OffsetCommitHandler:
         beside_owner: bool = False,
         may_be_beyond_end: bool = False,
         may_delete: bool = False,
-    ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
+    ) -> asyncio.Future[list[pb.OffsetCommitResult]]:
         """Begin a commit and return a future with one result for each offset, in order.
 
         With `may_be_beyond_end`, offsets above the high watermark are accepted, as Kafka does. With `may_delete`, a
@@ -303,7 +303,7 @@ class OffsetCommitHandler:
 
     def begin(
         self, request: OffsetsRequest, new_call: Callable[[], PendingOffsetCommit], *, beside_members: bool = False
-    ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
+    ) -> asyncio.Future[list[pb.OffsetCommitResult]]:
         """Like `commit`, for a request of any kind. `new_call` is called unless the request is refused as a whole.
 
         With `beside_members`, a request without a member is accepted also while the group has members (rule 20).

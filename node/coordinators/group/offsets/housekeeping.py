@@ -8,7 +8,6 @@ the same name would see the old group's offsets. Loop thread only. Rule numbers 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from types import MappingProxyType
 
 from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
 from penstock.node.coordinators.group.offsets.records import (
@@ -25,7 +24,7 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, 
 
 TOMBSTONES = 200
 """How many tombstones go into one batch. It is small: all coordinators may encode one in the same loop iteration."""
-_NOTHING: Mapping[GroupPartition, OffsetCommitValue] = MappingProxyType({})
+_NOTHING: Mapping[GroupPartition, OffsetCommitValue] = frozendict()
 
 
 def _nothing() -> None:

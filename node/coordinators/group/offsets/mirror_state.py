@@ -18,7 +18,7 @@ class MirrorReport(NamedTuple):
     behind_ms: int = 0
     has_caught_up: bool = False
     interval_ms: int = 0
-    stop_cause: "pb.MirrorStopCause.ValueType" = pb.MIRROR_STOP_CAUSE_UNSPECIFIED
+    stop_cause: pb.MirrorStopCause.ValueType = pb.MIRROR_STOP_CAUSE_UNSPECIFIED
     problem: str = ""
     left_out: str = ""
     offsets_behind_ms: int | None = None

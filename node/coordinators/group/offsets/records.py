@@ -94,7 +94,7 @@ class OffsetCommitValue(NamedTuple):
     generation: int = 0
     sequence: int = 0
     """The member's sequence number of the commit, or 0 if it is not checked."""
-    origin: "pb.CommitOrigin.ValueType" = pb.COMMIT_ORIGIN_UNSPECIFIED
+    origin: pb.CommitOrigin.ValueType = pb.COMMIT_ORIGIN_UNSPECIFIED
     """Whether a mirror has copied the offset."""
     former: tuple[FormerCommit, ...] = ()
     """The last commits of other members, the latest first (see former_owners.py)."""

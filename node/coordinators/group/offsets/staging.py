@@ -63,7 +63,7 @@ class StagingWriteListener(Protocol):
         """Offsets of this transaction are on their way to the log. `is_named`: see PendingTxnOffsetCommit."""
         ...
 
-    def staged(self, call: "PendingTxnOffsetCommit", indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
+    def staged(self, call: PendingTxnOffsetCommit, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
         """These offsets are committed as staged. `added`: the partitions that the transaction had not staged before."""
         ...
 
@@ -174,7 +174,7 @@ class TransactionEndWrite:
         self,
         group_txn: OpenGroupTransaction,
         next_part: Callable[[GroupOffsetsView, int], TransactionEndRecords],
-        submit: Callable[["TransactionEndWrite"], None],
+        submit: Callable[[TransactionEndWrite], None],
         done: Callable[[Sequence[GroupPartition], PenstockError | None], None],
     ) -> None:
         self._group_txn = group_txn
@@ -267,7 +267,7 @@ class TransactionalOffsetManager:
 
     def stage(
         self, request: pb.StageOffsetsRequest, client_id: str, *, beside_members: bool = False
-    ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
+    ) -> asyncio.Future[list[pb.OffsetCommitResult]]:
         """Begin to stage offsets, and return a future with one result for each. See OffsetCommitHandler.begin.
 
         With `beside_members`, a request without a member is accepted even while the group has members.

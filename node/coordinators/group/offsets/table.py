@@ -8,8 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from itertools import islice
-from types import MappingProxyType
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple
 
 from penstock.node.coordinators.group.offsets.mirror_state import MirrorState, MirrorStateRecord
 from penstock.node.coordinators.group.offsets.records import (
@@ -29,13 +28,11 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition
 GENERATIONS_KEPT = 100
 """Rebalances that the history keeps for each group."""
 
-_Entries: TypeAlias = dict[str, dict[int, StagedTransactionOffsets]]
-_NOTHING_STAGED: Mapping[int, StagedTransactionOffsets] = MappingProxyType({})
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
+type _Entries = dict[str, dict[int, StagedTransactionOffsets]]
+_NOTHING_STAGED: Mapping[int, StagedTransactionOffsets] = frozendict()
 
 
-def _current(entries: Mapping[_Key, _Value]) -> Iterator[tuple[_Key, _Value]]:
+def _current[Key, Value](entries: Mapping[Key, Value]) -> Iterator[tuple[Key, Value]]:
     """Yield the items of a mapping that may change meanwhile, each as it is then. New keys are left out."""
     return ((key, entries[key]) for key in list(entries) if key in entries)
 
@@ -124,7 +121,7 @@ class StagedOffsetTable:
         return list(islice(old, most))
 
 
-_NONE: Mapping[GroupPartition, OffsetCommitValue] = MappingProxyType({})
+_NONE: Mapping[GroupPartition, OffsetCommitValue] = frozendict()
 
 
 @dataclass(slots=True)

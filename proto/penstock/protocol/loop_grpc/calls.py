@@ -239,7 +239,7 @@ class ClientCall(MessageStream):
         """Return whether either side has cancelled the call."""
         return self._code is Code.CANCELLED
 
-    def add_done_callback(self, callback: Callable[["ClientCall"], None]) -> None:
+    def add_done_callback(self, callback: Callable[[ClientCall], None]) -> None:
         """Call this with the call when it has its status."""
         if self._code is None:
             self._callbacks.append(callback)
@@ -283,7 +283,7 @@ class ClientCall(MessageStream):
         while self._callbacks:
             self._call_back(self._callbacks.pop(0))
 
-    def _call_back(self, callback: Callable[["ClientCall"], None]) -> None:
+    def _call_back(self, callback: Callable[[ClientCall], None]) -> None:
         try:
             callback(self)
         except Exception as error:  # noqa: BLE001  it must not end the other calls of the connection

@@ -132,7 +132,7 @@ class LoopChannel:
             self._waiting[call] = wait_for_ready
             self._connect_if_idle()
 
-    def _open(self, call: ClientCall, connection: "ClientConnection") -> None:
+    def _open(self, call: ClientCall, connection: ClientConnection) -> None:
         if call.open(connection) >= LAST_STREAM:
             self._retire(connection)
 
@@ -181,7 +181,7 @@ class LoopChannel:
             self._connecting = spawn(self._connect())
             self._connecting.add_done_callback(self._on_connecting_end)
 
-    def _on_connecting_end(self, task: "asyncio.Task[None]") -> None:
+    def _on_connecting_end(self, task: asyncio.Task[None]) -> None:
         """Go on if the task has ended early: programs cancel all tasks, and their signal handlers raise in any."""
         if task is self._connecting:
             self._connecting = None
@@ -215,7 +215,7 @@ class LoopChannel:
         for call in [call for call, wait_for_ready in self._waiting.items() if not wait_for_ready]:
             call.fail(Code.UNAVAILABLE, text)
 
-    async def _attempt(self, connect_s: float) -> "ClientConnection":
+    async def _attempt(self, connect_s: float) -> ClientConnection:
         """Try each address. Raises ConnectError, with the failure of one that answered if there is any."""
         last_error = ""
         attempts = ended_attempts(await self._resolve(), connect_s, self._greet, lambda unused: unused.abort(CLOSED))
@@ -253,7 +253,7 @@ class LoopChannel:
             self._resolved_s = loop.time()
         return self._targets
 
-    async def _greet(self, connected: socket.socket) -> "ClientConnection":
+    async def _greet(self, connected: socket.socket) -> ClientConnection:
         """Begin TLS and HTTP/2, and wait for the server's SETTINGS or the connection's end. Raises ConnectError."""
         limits = self._limits.connection._replace(greeting_s=GREETING_S)
         connection = ClientConnection(limits, self._new_session, self._retire)
@@ -274,7 +274,7 @@ class LoopChannel:
             raise
         return connection
 
-    def _retire(self, connection: "ClientConnection") -> None:
+    def _retire(self, connection: ClientConnection) -> None:
         """Begin no more calls on a connection."""
         if connection is self._current:
             self._current = None
@@ -332,7 +332,7 @@ def _handshake_failure(error: OSError) -> str:
     return "Socket closed"
 
 
-def _unless_refused(connection: "ClientConnection") -> "ClientConnection":
+def _unless_refused(connection: ClientConnection) -> ClientConnection:
     """Return a connection if it takes calls at this moment. Raises ConnectError."""
     if connection.refusal:
         connection.abort(connection.refusal)
@@ -340,7 +340,7 @@ def _unless_refused(connection: "ClientConnection") -> "ClientConnection":
     return connection
 
 
-def _end_of(call: ClientCall) -> "asyncio.Future[None]":
+def _end_of(call: ClientCall) -> asyncio.Future[None]:
     ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     call.add_done_callback(lambda _: ended.set_result(None))
     return ended
@@ -350,7 +350,7 @@ class ClientConnection(Http2Connection):
     """The connection to a server."""
 
     def __init__(
-        self, limits: ConnectionLimits, new_session: NewSession, retire: Callable[["ClientConnection"], None]
+        self, limits: ConnectionLimits, new_session: NewSession, retire: Callable[[ClientConnection], None]
     ) -> None:
         super().__init__(limits, new_session)
         self._retire = retire

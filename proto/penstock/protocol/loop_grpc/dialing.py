@@ -13,12 +13,11 @@ import socket
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from penstock.protocol.address import Address
 from penstock.protocol.tasks import spawn
 
-Connected = TypeVar("Connected")
 NEXT_ADDRESS_S = 0.25
 """How long an address has to itself before the next one is tried beside it, as RFC 8305 recommends."""
 
@@ -30,7 +29,7 @@ class ResolvedAddress(NamedTuple):
     address: Any
 
 
-InThread: TypeAlias = Callable[[Callable[[], list[ResolvedAddress]]], Coroutine[Any, Any, list[ResolvedAddress]]]
+type InThread = Callable[[Callable[[], list[ResolvedAddress]]], Coroutine[Any, Any, list[ResolvedAddress]]]
 """Runs a lookup in a thread."""
 sockets: weakref.WeakKeyDictionary[socket.socket, int] = weakref.WeakKeyDictionary()
 """The sockets that `connect` has made, with their inodes. A forked child must let go of them."""
@@ -63,7 +62,7 @@ def _look_up(address: Address) -> list[ResolvedAddress]:
     return list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in address_infos))
 
 
-async def ended_attempts(
+async def ended_attempts[Connected](
     targets: Sequence[ResolvedAddress],
     timeout_s: float,
     greet: Callable[[socket.socket], Awaitable[Connected]],

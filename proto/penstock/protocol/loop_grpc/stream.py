@@ -150,7 +150,7 @@ class MessageStream[S: Session = Session](ABC):
                 connection.session.widen(self._number, missing + self._ahead - allowed_bytes)
                 connection.flush()
 
-    def _renew_ahead(self) -> None:  # noqa: B027  only a server's call has a budget
+    def _renew_ahead(self) -> None:
         """Decide anew how much the peer may send ahead."""
 
     def _wait_for_data(self) -> Awaitable[None]:
@@ -212,7 +212,7 @@ class MessageStream[S: Session = Session](ABC):
             await asyncio.sleep(0)
         return True
 
-    def _on_unsent(self, size: int) -> None:  # noqa: B027  only a server's call has a budget
+    def _on_unsent(self, size: int) -> None:
         """Note that a message waits until the peer makes room for it."""
 
     @abstractmethod

@@ -7,7 +7,6 @@ limited.
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
 
 from penstock.protocol.schemas import SchemaParseError
 from penstock.protocol.schemas.avro_types import (
@@ -298,7 +297,7 @@ def _records_needed(type_: Type) -> list[AvroRecord] | None:
     return None
 
 
-_Use: TypeAlias = tuple[int, int]
+type _Use = tuple[int, int]
 """A value that is used as a value of some type: the ids of the type and of the value."""
 
 

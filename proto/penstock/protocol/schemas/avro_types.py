@@ -5,11 +5,10 @@ Types are compared by identity: a recursive type contains itself. Nobody changes
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 PRIMITIVES = frozenset(("null", "boolean", "int", "long", "float", "double", "bytes", "string"))
 
-Attributes: TypeAlias = Mapping[str, object]
+type Attributes = Mapping[str, object]
 """What the specification does not define for a type, such as `logicalType` and what applications add."""
 
 
@@ -27,7 +26,7 @@ class AvroArrayOrMap:
 
     kind: str
     """`array` or `map`."""
-    items: "Type"
+    items: Type
     attributes: Attributes
 
 
@@ -35,7 +34,7 @@ class AvroArrayOrMap:
 class AvroUnion:
     """One of several types. None of them is a union."""
 
-    branches: Sequence["Type"]
+    branches: Sequence[Type]
     kind: str = "union"
 
 
@@ -63,7 +62,7 @@ class AvroField:
     """A field of a record."""
 
     name: str
-    type: "Type"
+    type: Type
     default: object
     """NO_DEFAULT if it has none."""
     aliases: Sequence[str]
@@ -95,9 +94,9 @@ class AvroFixed(AvroNamedType):
     size: int = 0
 
 
-Type: TypeAlias = AvroPrimitive | AvroArrayOrMap | AvroUnion | AvroRecord | AvroEnum | AvroFixed
+type Type = AvroPrimitive | AvroArrayOrMap | AvroUnion | AvroRecord | AvroEnum | AvroFixed
 
-NO_DEFAULT = object()
+NO_DEFAULT = sentinel("NO_DEFAULT")
 
 
 def decimal_of(type_: Type) -> tuple[int, int] | None:

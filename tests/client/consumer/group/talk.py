@@ -56,7 +56,7 @@ class Member:
         self.core = GroupMemberCore(GroupConfig(**(settings | config)), lambda: f"m{next(ids)}", now_ms)
         self.changes: list[tuple[str, tuple[int, ...]]] = []
 
-    def join(self, now_ms: int = 0, generation: int = 1, read: dict[int, int] | None = None) -> "Member":
+    def join(self, now_ms: int = 0, generation: int = 1, read: dict[int, int] | None = None) -> Member:
         self.core.open(now_ms)
         self.hear(joined(generation), now_ms)
         if read is not None:

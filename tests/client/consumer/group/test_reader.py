@@ -56,7 +56,7 @@ class Silent:
 
     def add_done_callback(self, _: object) -> None: ...
 
-    def __aiter__(self) -> "Silent":
+    def __aiter__(self) -> Silent:
         return self
 
     async def __anext__(self) -> pb.JoinResponse:

@@ -205,7 +205,7 @@ class KafkaWorld(GroupWorld):
         return answer
 
 
-WAITS = object()
+WAITS = sentinel("WAITS")
 """The answer comes later."""
 
 

@@ -95,7 +95,7 @@ class Node:
         self.told.append((transaction, participant, committed))
         asyncio.get_running_loop().call_soon(done, self.refuses.get(participant))
 
-    async def active(self) -> "Node":
+    async def active(self) -> Node:
         await spin_until(lambda: self.coordinator.state is CoordinatorState.ACTIVE)
         return self
 

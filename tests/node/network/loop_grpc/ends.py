@@ -104,7 +104,7 @@ class Served(NamedTuple):
     address: Address
     service: Service
 
-    def at(self, host: str) -> "Served":
+    def at(self, host: str) -> Served:
         return self._replace(address=self.address._replace(host=host))
 
     def channel(self, library: str = "grpcio", **given: int) -> Any:

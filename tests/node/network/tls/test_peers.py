@@ -62,7 +62,7 @@ class Node:
             await port.stop(None)
 
     @asynccontextmanager
-    async def channels_to(self, other: "Node") -> AsyncIterator[PeerChannelPool]:
+    async def channels_to(self, other: Node) -> AsyncIterator[PeerChannelPool]:
         channels = PeerChannelPool(
             lambda _: PeerEndpoint(other.endpoint),
             partial(NodeAddressee, "c", ""),

@@ -127,7 +127,7 @@ class Replica:
         """It is also the context of its calls."""
         raise grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
 
-    def copier(self, others: Iterable["Replica"], core: ReplicaCore | None = None) -> RangeCopier:
+    def copier(self, others: Iterable[Replica], core: ReplicaCore | None = None) -> RangeCopier:
         """Without `core`, the replica has no role."""
         core = core or ReplicaCore(1, bounds(), 0, LAG_MS)
         channels = {node: lambda each=each: None if each.is_down else each for node, each in enumerate(others, 2)}
@@ -159,7 +159,7 @@ class Replica:
             offset = read.damage.end if read.damage else read.end
         return found
 
-    async def repair(self, others: Sequence["Replica"]) -> list[Exception]:
+    async def repair(self, others: Sequence[Replica]) -> list[Exception]:
         """Try each damaged range once. Return the failures."""
         failures = []
         for damage in self.damages():
@@ -169,7 +169,7 @@ class Replica:
                 failures.append(error)
         return failures
 
-    async def give_up(self, others: Sequence["Replica"], *, force: bool = False) -> list[tuple[int, int]]:
+    async def give_up(self, others: Sequence[Replica], *, force: bool = False) -> list[tuple[int, int]]:
         filler, copier = GapFiller(self.log, has_transactions=True), self.copier(others)
         return [lost for damage in self.damages() for lost in await copier.give_up(damage, filler, force=force)]
 

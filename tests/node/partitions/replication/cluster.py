@@ -44,7 +44,7 @@ class TestNode:
 
     __test__ = False
 
-    def __init__(self, node_id: int, cluster: "TestCluster") -> None:
+    def __init__(self, node_id: int, cluster: TestCluster) -> None:
         self.id = node_id
         self.cluster = cluster
         self.path = cluster.path / f"node{node_id}"
@@ -289,7 +289,7 @@ def request_of(
     return AppendRequest(header_of(batch), batch.SerializeToString(), acks, wall_ms(), deadline, **options)
 
 
-def send(partition: Partition, request: AppendRequest) -> "asyncio.Future[AppendResult]":
+def send(partition: Partition, request: AppendRequest) -> asyncio.Future[AppendResult]:
     """Append; the future has the answer."""
     future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
 

@@ -33,14 +33,14 @@ if TYPE_CHECKING:
 NAMES = {1: "A", 2: "B", 3: "C", 4: "D"}
 
 
-def check(world: "World") -> None:
+def check(world: World) -> None:
     _check_nodes(world)
     _check_values(world)
     _check_places(world)
     _check_answers(world)
 
 
-def expose(world: "World", node: "Node") -> None:
+def expose(world: World, node: Node) -> None:
     """A leader's high watermark: what is below was readable and acknowledged from now on."""
     core = node.core
     if core is None or core.leader is None:
@@ -60,7 +60,7 @@ def expose(world: "World", node: "Node") -> None:
             world.deleted.append((value, offset))
 
 
-def _check_nodes(world: "World") -> None:
+def _check_nodes(world: World) -> None:
     leaders: dict[int, str] = {}
     for node in world.nodes.values():
         core, name = node.core, NAMES[node.id]
@@ -83,7 +83,7 @@ def _check_nodes(world: "World") -> None:
             _check_bounds(node, core)
 
 
-def _check_bounds(node: "Node", core: ReplicaCore) -> None:
+def _check_bounds(node: Node, core: ReplicaCore) -> None:
     disk, log = node.disk, core.log
     end = len(disk.entries)
     if node.memory != disk.entries or (log.log_end_offset, log.durable_end) != (end, end):
@@ -96,7 +96,7 @@ def _check_bounds(node: "Node", core: ReplicaCore) -> None:
         raise Violation(f"I13 node {NAMES[node.id]} takes {text}")
 
 
-def _check_values(world: "World") -> None:
+def _check_values(world: World) -> None:
     logs = [node.disk.entries for node in world.nodes.values()]
     logs += [node.memory for node in world.nodes.values() if node.core is not None]
     seen: dict[tuple[int, int], Entry] = {}
@@ -107,13 +107,13 @@ def _check_values(world: "World") -> None:
                 raise Violation(f"I8 epoch {entry.leader_epoch} has two values at offset {offset}")
 
 
-def _complete(world: "World", node_id: int) -> bool:
+def _complete(world: World, node_id: int) -> bool:
     """Whether its log has what is committed. What is below its log start it must have had."""
     entries = world.nodes[node_id].disk.entries
     return are_same(entries[: len(world.committed)], world.committed)
 
 
-def _check_places(world: "World") -> None:
+def _check_places(world: World) -> None:
     info = world.info
     if info.leader != NO_LEADER and info.leader not in info.isr:
         raise Violation("I12 the leader is outside the ISR")
@@ -129,7 +129,7 @@ def _check_places(world: "World") -> None:
             raise Violation(f"I7 nobody is electable though {others} are intact and complete")
 
 
-def _check_removed(world: "World", node: "Node") -> None:
+def _check_removed(world: World, node: Node) -> None:
     """Of a node that may lead next."""
     disk, name = node.disk, NAMES[node.id]
     if disk.log_start_offset < world.confirmed_start:
@@ -144,7 +144,7 @@ def _check_removed(world: "World", node: "Node") -> None:
             raise Violation(f"I14 node {name} has {disk.entries[value]}, which was deleted at offset {tombstone}")
 
 
-def _check_answers(world: "World") -> None:
+def _check_answers(world: World) -> None:
     for value, offset in world.answered:
         if offset >= len(world.committed) or world.committed[offset].value != value:
             raise Violation(f"I9 {value} was answered as appended at {offset}, and is not")

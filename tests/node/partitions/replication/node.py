@@ -39,7 +39,7 @@ class Node:
     core_type: type[ReplicaCore] = ReplicaCore
     disk_type: type[Disk] = Disk
 
-    def __init__(self, node_id: int, world: "World") -> None:
+    def __init__(self, node_id: int, world: World) -> None:
         self.id = node_id
         self.world = world
         self.disk = self.disk_type(world.unique())

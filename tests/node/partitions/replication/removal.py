@@ -47,7 +47,7 @@ class Compaction:
         return succeeded and self.at < len(self.entries)
 
 
-def trim(world: "World", node_id: int, offset: int) -> bool:
+def trim(world: World, node_id: int, offset: int) -> bool:
     """A leader, or who takes itself for one, moves the log start: by retention, or because somebody asks for it."""
     node = world.nodes[node_id]
     core = node.core
@@ -60,13 +60,13 @@ def trim(world: "World", node_id: int, offset: int) -> bool:
     return bool(outputs)
 
 
-def _is_present(world: "World", leader_epoch: int) -> bool:
+def _is_present(world: World, leader_epoch: int) -> bool:
     """Whether no later leadership has begun."""
     leaders = [node.core.leader for node in world.nodes.values() if node.core is not None]
     return all(leader is None or leader.leader_epoch <= leader_epoch for leader in leaders)
 
 
-def confirm(world: "World", node_id: int) -> bool:
+def confirm(world: World, node_id: int) -> bool:
     """A leader answers who has asked for a trim: whoever leads next has its log start (rule 22)."""
     core = world.nodes[node_id].core
     if core is None or core.leader is None or core.log.log_start_offset <= world.confirmed_start:
@@ -77,7 +77,7 @@ def confirm(world: "World", node_id: int) -> bool:
     return True
 
 
-def compact(world: "World", node_id: int) -> bool:
+def compact(world: World, node_id: int) -> bool:
     """A compaction of a node's log begins."""
     node = world.nodes[node_id]
     core, disk = node.core, node.disk
@@ -88,7 +88,7 @@ def compact(world: "World", node_id: int) -> bool:
     return True
 
 
-def rewrite(world: "World", node_id: int, end: int) -> bool:
+def rewrite(world: World, node_id: int, end: int) -> bool:
     """The next step of a node's compaction, up to this offset, is queued at its disk.
 
     If a replica has appeared that needs a tombstone which is to go, the compaction ends (rule 19).
@@ -106,7 +106,7 @@ def rewrite(world: "World", node_id: int, end: int) -> bool:
     return True
 
 
-def repair(world: "World", node_id: int, source_id: int, start: int, end: int) -> bool:
+def repair(world: World, node_id: int, source_id: int, start: int, end: int) -> bool:
     """A node replaces committed batches with those of another, which may be compacted more or less (rule 74).
 
     It does so in any role, as RangeCopier does. That the batches could not be read before is not modelled.

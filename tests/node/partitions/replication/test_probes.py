@@ -20,7 +20,7 @@ class Looked:
         replicas._dependencies = SimpleNamespace(refuses=self.refuses)
         self.replicas: ReplicaManager = replicas
 
-    def refuses(self, _: int) -> "asyncio.Future[bool]":
+    def refuses(self, _: int) -> asyncio.Future[bool]:
         self.answers.append(asyncio.get_running_loop().create_future())
         return self.answers[-1]
 

@@ -36,7 +36,7 @@ class Leader:
 class Controller:
     """Answers as it is told; None: the answer is lost."""
 
-    def __init__(self, *answers: "metadata_pb2.Refusal.ValueType | None") -> None:
+    def __init__(self, *answers: metadata_pb2.Refusal.ValueType | None) -> None:
         self.answers = list(answers)
         self.asked: list[bytes] = []
         self.done = asyncio.Event()

@@ -59,13 +59,13 @@ class Log:
         self.under_way.append((batch, values))
         batch.stop = lambda: self.under_way.remove((batch, values))
 
-    def publish(self, *values: bytes, **more: Any) -> "Call":
+    def publish(self, *values: bytes, **more: Any) -> Call:
         """Begin a call in a list of its own."""
         call = self.enter(*values, **more)
         self.shared.begin()
         return call
 
-    def enter(self, *values: bytes, topic: TopicInfo = TOPIC, deadline: float | None = None, **fields: Any) -> "Call":
+    def enter(self, *values: bytes, topic: TopicInfo = TOPIC, deadline: float | None = None, **fields: Any) -> Call:
         records = [pb.PublishRecord(value=value) for value in values]
         request, call = pb.PublishRequest(topic="t", records=records, **{"partition": 0, **fields}), Call()
         size, deadline = request.ByteSize(), deadline or loop_s() + 600

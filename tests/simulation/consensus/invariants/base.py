@@ -67,7 +67,7 @@ class Invariant:
         """Find out what the property wants to be told."""
         cls.hooks = [name for name in _HOOKS if getattr(cls, name) is not getattr(Invariant, name)]
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.world = world
         self.history = world.history
 
@@ -75,34 +75,34 @@ class Invariant:
         """Report the breach."""
         raise Violation(f"{type(self).__name__}: {what}")
 
-    def on_start(self, node: "Node") -> None:
+    def on_start(self, node: Node) -> None:
         """A process has started on what is on its disk."""
 
-    def on_commit(self, node: "Node", before: int, now: int) -> None:
+    def on_commit(self, node: Node, before: int, now: int) -> None:
         """A node's commit index has moved."""
 
-    def on_lead(self, node: "Node", term: int) -> None:
+    def on_lead(self, node: Node, term: int) -> None:
         """A node leads, for the first time in this term."""
 
-    def on_configure(self, node: "Node") -> None:
+    def on_configure(self, node: Node) -> None:
         """A node's stack of configurations has changed."""
 
-    def on_apply(self, node: "Node", index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
+    def on_apply(self, node: Node, index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
         """A node has applied a command; its state's digest, the command's result, and whether it had an effect."""
 
-    def on_restore(self, node: "Node", index: int, digest: int) -> None:
+    def on_restore(self, node: Node, index: int, digest: int) -> None:
         """A node has its state from a snapshot."""
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         """A message leaves."""
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         """A message is delivered."""
 
-    def on_acknowledge(self, request: "Request", result: bytes) -> None:
+    def on_acknowledge(self, request: Request, result: bytes) -> None:
         """A client hears that its command is applied."""
 
-    def on_refuse(self, request: "Request") -> None:
+    def on_refuse(self, request: Request) -> None:
         """A client hears that its command is not applied and will never be."""
 
     def at_end(self) -> None:
@@ -115,7 +115,7 @@ Check = Callable[..., None]
 class Checks:
     """All invariants of one world, and who of them is told what."""
 
-    def __init__(self, world: "World", kinds: Iterable[type[Invariant]]) -> None:
+    def __init__(self, world: World, kinds: Iterable[type[Invariant]]) -> None:
         self._history = world.history
         self._told: dict[str, list[Check]] = {name: [] for name in _HOOKS}
         self.sent: defaultdict[str, list[Check]] = defaultdict(list)
@@ -134,11 +134,11 @@ class Checks:
         for check in self._told[hook]:
             check(*facts)
 
-    def started(self, node: "Node") -> None:
+    def started(self, node: Node) -> None:
         """A process has started."""
         self._tell("on_start", node)
 
-    def committed(self, node: "Node", before: int, now: int) -> None:
+    def committed(self, node: Node, before: int, now: int) -> None:
         """A commit index has moved; what is new goes into the history first."""
         log, history, term = node.journal, self._history, node.machine.raftCurrentTerm
         first = log[0].index
@@ -147,30 +147,30 @@ class Checks:
             history.commit(index, entry.term, entry.command, term)
         self._tell("on_commit", node, before, now)
 
-    def leads(self, node: "Node", term: int) -> None:
+    def leads(self, node: Node, term: int) -> None:
         """A node leads."""
         self._tell("on_lead", node, term)
 
-    def configured(self, node: "Node") -> None:
+    def configured(self, node: Node) -> None:
         """Configurations have come or gone."""
         self._tell("on_configure", node)
 
-    def applied(self, node: "Node", index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
+    def applied(self, node: Node, index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
         """A command was applied."""
         for check in self._apply:
             check(node, index, command, state)
         self._history.states.setdefault(index, state)
         self._history.applied.setdefault(command, index)
 
-    def restored(self, node: "Node", index: int, digest: int) -> None:
+    def restored(self, node: Node, index: int, digest: int) -> None:
         """A snapshot was."""
         self._tell("on_restore", node, index, digest)
 
-    def acknowledged(self, request: "Request", result: bytes) -> None:
+    def acknowledged(self, request: Request, result: bytes) -> None:
         """A client has its answer."""
         self._tell("on_acknowledge", request, result)
 
-    def refused(self, request: "Request") -> None:
+    def refused(self, request: Request) -> None:
         """A client has its answer."""
         self._tell("on_refuse", request)
 

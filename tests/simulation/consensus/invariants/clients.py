@@ -17,11 +17,11 @@ JUST_NOW_S = 0.9  # within which an answer may be under way
 class AcknowledgedIsApplied(Invariant):
     """What was acknowledged is applied at the index that was named, with that result, and stays so."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._acknowledged: list[Request] = []
 
-    def on_acknowledge(self, request: "Request", result: bytes) -> None:
+    def on_acknowledge(self, request: Request, result: bytes) -> None:
         index = self.history.applied.get(request.command)
         if index is None or index != request.index:
             self.fail(f"{request.command!r} acknowledged at {request.index}, applied at {index}")
@@ -39,11 +39,11 @@ class AcknowledgedIsApplied(Invariant):
 class AppliedOnce(Invariant):
     """A command has one place; one that is tried again has one effect."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._effects: dict[bytes, int] = {}
 
-    def on_apply(self, node: "Node", index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
+    def on_apply(self, node: Node, index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
         known = self.history.applied.get(command, index)
         if known != index:
             self.fail(f"{command!r} is applied at {known} and at {index}")
@@ -56,16 +56,16 @@ class AppliedOnce(Invariant):
 class RefusedIsNotApplied(Invariant):
     """What was refused for certain is never applied."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._refused: set[bytes] = set()
 
-    def on_refuse(self, request: "Request") -> None:
+    def on_refuse(self, request: Request) -> None:
         self._refused.add(request.command)
         if request.command in self.history.applied:
             self.fail(f"{request.command!r} was refused, but is applied")
 
-    def on_apply(self, node: "Node", index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
+    def on_apply(self, node: Node, index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
         if command in self._refused:
             self.fail(f"{command!r} was refused, but node {node.id} applies it at {index}")
 
@@ -92,13 +92,13 @@ class AnsweredOnce(Invariant):
     forwarded command whose answer was on a stream that broke or hangs, or found the queue full.
     """
 
-    def on_acknowledge(self, request: "Request", result: bytes) -> None:
+    def on_acknowledge(self, request: Request, result: bytes) -> None:
         self._once(request)
 
-    def on_refuse(self, request: "Request") -> None:
+    def on_refuse(self, request: Request) -> None:
         self._once(request)
 
-    def _once(self, request: "Request") -> None:
+    def _once(self, request: Request) -> None:
         if request.answers > 1:
             self.fail(f"{request.command!r} is answered {request.answers} times")
 
@@ -113,7 +113,7 @@ class AnsweredOnce(Invariant):
             if not request.answers and request.generation == node.generation and not self._is_excused(request):
                 self.fail(f"{request.command!r} of node {node.id} is never answered")
 
-    def _is_excused(self, request: "Request") -> bool:
+    def _is_excused(self, request: Request) -> bool:
         node = request.node
         if node.machine._SyncObj__commandsWaitingCommit or request.at > self.world.now - JUST_NOW_S:
             return True

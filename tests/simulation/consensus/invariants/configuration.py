@@ -13,13 +13,13 @@ if TYPE_CHECKING:
 class ConfigurationOfLog(Invariant):
     """The configuration in force is that of the log's last change, committed or not, also right after a restart."""
 
-    def on_start(self, node: "Node") -> None:
+    def on_start(self, node: Node) -> None:
         self._check(node)
 
-    def on_configure(self, node: "Node") -> None:
+    def on_configure(self, node: Node) -> None:
         self._check(node)
 
-    def _check(self, node: "Node") -> None:
+    def _check(self, node: Node) -> None:
         log = node.journal
         first = log[0].index
         base = log.snapshot.index if log.snapshot is not None else first
@@ -37,7 +37,7 @@ class ConfigurationOfLog(Invariant):
 class OneChangeAtATime(Invariant):
     """No log has two changes that are not committed: two majorities could do without each other."""
 
-    def on_configure(self, node: "Node") -> None:
+    def on_configure(self, node: Node) -> None:
         log, committed = node.journal, self.history.highest
         first = log[0].index
         pending = [entry.index for entry in log[max(0, committed + 1 - first) :] if entry.command[:1] == MEMBERSHIP]
@@ -48,7 +48,7 @@ class OneChangeAtATime(Invariant):
 class ChangesAfterOwnEntry(Invariant):
     """A leader changes the configuration only after an entry of its own term is committed (Ongaro's correction)."""
 
-    def on_configure(self, node: "Node") -> None:
+    def on_configure(self, node: Node) -> None:
         log = node.journal
         last = node.machine._configurations[-1][0]
         if last <= node.last_change or last < log[0].index or not node.machine._isLeader():
@@ -64,6 +64,6 @@ class ChangesAfterOwnEntry(Invariant):
 class LeaderVotes(Invariant):
     """Who leads is a voter of the configuration in force: it counts itself."""
 
-    def on_commit(self, node: "Node", before: int, now: int) -> None:
+    def on_commit(self, node: Node, before: int, now: int) -> None:
         if node.machine._isLeader() and node.membership.voter(node.id) is None:
             self.fail(f"node {node.id} leads and commits {now}, but its log says that it is no voter")

@@ -26,11 +26,11 @@ class TermIsDurable(Invariant):
 
     sends = _WITH_TERM
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._spoken: dict[tuple[int, bytes], int] = {}
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         disk, term = node.disk, message["term"]
         if term > disk.state.term:
             self.fail(f"node {node.id} speaks in term {term}, on disk is {disk.state.term}")
@@ -47,11 +47,11 @@ class VoteIsDurable(Invariant):
 
     sends = ("request_vote", "response_vote")
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._votes: dict[tuple[int, int], int] = {}  # (term, voter) -> candidate
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         term, state = message["term"], node.disk.state
         candidate = node.id if message["type"] == "request_vote" else receiver
         if term == state.term and state.voted_for != candidate:
@@ -65,7 +65,7 @@ class AckIsDurable(Invariant):
 
     sends = ("next_node_idx",)
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         disk = node.disk
         if not message["success"] or message["term"] != disk.state.term:
             return  # in a later term the log may have been cut again, within the same round
@@ -88,7 +88,7 @@ class OnlyAdmittedVote(Invariant):
 
     sends = ("request_vote", "response_vote", "pre_vote_answer")
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         if not message.get("granted", True):
             return
         disk = node.disk
@@ -104,6 +104,6 @@ class OnlyAdmittedVote(Invariant):
 class CommitIsDurable(Invariant):
     """A leader counts itself only for what is on its disk: what it commits is on a majority's disks."""
 
-    def on_commit(self, node: "Node", before: int, now: int) -> None:
+    def on_commit(self, node: Node, before: int, now: int) -> None:
         if node.machine._isLeader() and node.disk.last_index < now:
             self.fail(f"leader {node.id} commits {now}, on its disk is {node.disk.last_index}")

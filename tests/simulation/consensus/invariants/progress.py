@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 PATIENCE_S = 0.5  # to be looked at again; and what a leader may be late
 
 
-def _situation(node: "Node", peer: int) -> object:
+def _situation(node: Node, peer: int) -> object:
     """What a leader knows of a peer lasts as long as all of this: process, term, configuration and stream."""
     machine, streams = node.machine, node.world.network.streams
     return node.generation, machine.raftCurrentTerm, machine._configurations[-1][0], streams.get((node.id, peer))
@@ -24,20 +24,20 @@ class StandsAfterPreVote(Invariant):
     sends = ("request_vote",)
     receives = ("pre_vote_answer", "timeout_now")
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._granted: dict[tuple[int, int, int], set[int]] = {}  # (node, generation, term) -> who
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         if message["type"] == "timeout_now":
             self._of(node, message["term"]).update(self.world.nodes)
         elif message["granted"]:
             self._of(node, message["asked_term"]).add(sender)
 
-    def _of(self, node: "Node", term: int) -> set[int]:
+    def _of(self, node: Node, term: int) -> set[int]:
         return self._granted.setdefault((node.id, node.generation, term), {node.id})
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         voters = node.membership.addresses
         would = self._of(node, message["term"] - 1) & voters.keys()
         if 2 * len(would) <= len(voters):
@@ -50,17 +50,17 @@ class LeaderIsKept(Invariant):
     sends = ("pre_vote_answer",)
     receives = ("append_entries", "snapshot_chunk", "request_pre_vote")
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._heard: dict[tuple[int, int], tuple[float, int]] = {}  # (node, who asks) -> when a leader was heard before
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         if message["type"] == "request_pre_vote":
             self._heard[node.id, sender] = node.heard_at, node.heard_term
         elif message["term"] >= node.machine._SyncObj__raftCurrentTerm:
             node.heard_at, node.heard_from, node.heard_term = self.world.now, sender, message["term"]
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         if not message["granted"]:
             return
         machine = node.machine
@@ -85,12 +85,12 @@ class ProbeGoesBack(Invariant):
     sends = ("append_entries",)
     receives = ("next_node_idx",)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._probes: dict[tuple[int, int], _Probe] = {}  # (leader, follower)
         self._agreed: dict[tuple[int, int], object] = {}  # (leader, follower) -> what came in for the same round
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         machine, key = node.machine, (node.id, sender)
         if message["success"]:
             self._probes.pop(key, None)
@@ -104,7 +104,7 @@ class ProbeGoesBack(Invariant):
                 probe = self._probes[key] = _Probe(situation)
             probe.is_refused = True
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         if not self._probes:
             return
         key = (node.id, receiver)
@@ -138,16 +138,16 @@ class ChunksOnRequest(Invariant):
     sends = ("snapshot_chunk",)
     receives = ("snapshot_progress", "next_node_idx")
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._sent: dict[tuple[int, int], tuple[float, object]] = {}  # (leader, follower) -> when, on which stream
         self._answered: set[tuple[int, int]] = set()
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         if (node.id, sender) in self._sent:
             self._answered.add((node.id, sender))
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         key = (node.id, receiver)
         way = _situation(node, receiver), message["chunk"].index  # a newer snapshot is begun at once
         at, former = self._sent.get(key, (0.0, None))
@@ -166,19 +166,19 @@ class SentOnce(Invariant):
     sends = ("append_entries",)
     receives = ("next_node_idx",)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._ends: dict[tuple[int, int], tuple[object, int]] = {}  # (leader, follower) -> (situation, last index)
         self._refused: dict[tuple[int, int], object] = {}  # (leader, follower) -> situation
 
-    def _way(self, node: "Node", peer: int) -> object:
+    def _way(self, node: Node, peer: int) -> object:
         return node.machine.raftCurrentTerm, self.world.network.streams.get((node.id, peer))
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         if not message["success"]:
             self._refused[node.id, sender] = self._way(node, sender)
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         entries = message["entries"]
         if not entries:
             return
@@ -194,14 +194,14 @@ class CommitIsTold(Invariant):
 
     sends = ("append_entries",)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._told: dict[tuple[int, int], int] = {}
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         self._told[node.id, receiver] = message["commit_index"]
 
-    def on_commit(self, node: "Node", before: int, now: int) -> None:
+    def on_commit(self, node: Node, before: int, now: int) -> None:
         machine = node.machine
         if node.is_busy or not machine._isLeader() or self.world.now < node.full_until:
             return
@@ -209,7 +209,7 @@ class CommitIsTold(Invariant):
             if self._told.get((node.id, peer), now) < now and self._is_reached(node, peer):
                 self.fail(f"leader {node.id} committed {now} and does not tell node {peer}")
 
-    def _is_reached(self, node: "Node", peer: int) -> bool:
+    def _is_reached(self, node: Node, peer: int) -> bool:
         machine = node.machine
         return self.world.network.has_stream(node.id, peer) and (
             machine._SyncObj__raftNextIndex[peer] > node.journal[0].index
@@ -222,22 +222,22 @@ class LeaderStepsDown(Invariant):
     sends = ("append_entries",)
     receives = ("next_node_idx", "snapshot_progress")
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._heard: dict[int, dict[int, float]] = {}
         self._checked: dict[int, float] = {}
 
-    def on_lead(self, node: "Node", term: int) -> None:
+    def on_lead(self, node: Node, term: int) -> None:
         self._heard[node.id] = dict.fromkeys(self.world.nodes, self.world.now)
 
-    def on_configure(self, node: "Node") -> None:
+    def on_configure(self, node: Node) -> None:
         self._heard[node.id] = dict.fromkeys(self.world.nodes, self.world.now)
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         if node.id in self._heard:
             self._heard[node.id][sender] = self.world.now
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         now = self.world.now
         if message["term"] != node.led_term or now < self._checked.get(node.id, 0.0) + PATIENCE_S:
             return

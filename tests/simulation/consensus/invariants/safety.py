@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 class ElectionSafety(Invariant):
     """At most one node leads in a term."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._leaders: dict[int, int] = {}
 
-    def on_lead(self, node: "Node", term: int) -> None:
+    def on_lead(self, node: Node, term: int) -> None:
         if self._leaders.setdefault(term, node.id) != node.id:
             self.fail(f"nodes {self._leaders[term]} and {node.id} lead in term {term}")
 
@@ -27,14 +27,14 @@ class ElectedByMajority(Invariant):
 
     receives = ("response_vote",)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._votes: defaultdict[tuple[int, int], set[int]] = defaultdict(set)  # (candidate, term) -> voters
 
-    def on_receive(self, node: "Node", sender: int, message: Message) -> None:
+    def on_receive(self, node: Node, sender: int, message: Message) -> None:
         self._votes[node.id, message["term"]].add(sender)
 
-    def on_lead(self, node: "Node", term: int) -> None:
+    def on_lead(self, node: Node, term: int) -> None:
         voters = node.membership.addresses
         votes = (self._votes[node.id, term] | {node.id}) & voters.keys()
         if 2 * len(votes) <= len(voters):
@@ -46,7 +46,7 @@ class AckIsVerified(Invariant):
 
     sends = ("next_node_idx",)
 
-    def on_send(self, node: "Node", receiver: int, message: Message) -> None:
+    def on_send(self, node: Node, receiver: int, message: Message) -> None:
         leader = self.world.nodes[receiver]
         term = message["term"]
         if not message["success"] or not leader.up or leader.led_term != term:
@@ -64,7 +64,7 @@ class AckIsVerified(Invariant):
 class LeaderCompleteness(Invariant):
     """A leader has every entry that was committed in an earlier term."""
 
-    def on_lead(self, node: "Node", term: int) -> None:
+    def on_lead(self, node: Node, term: int) -> None:
         log, committed, committed_in = node.journal[:], self.history.committed, self.history.committed_in
         first = log[0].index
         for index in range(first + 1, self.history.highest + 1):
@@ -86,7 +86,7 @@ class LogMatching(Invariant):
             for other in nodes[place + 1 :]:
                 self._compare(one, other)
 
-    def _compare(self, one: "Node", other: "Node") -> None:
+    def _compare(self, one: Node, other: Node) -> None:
         ours, theirs = one.journal[:], other.journal[:]
         low = max(ours[0].index, theirs[0].index) + 1
         high = min(ours[-1].index, theirs[-1].index)
@@ -101,7 +101,7 @@ class LogMatching(Invariant):
 class CommittedPrefix(Invariant):
     """What is committed anywhere is the same everywhere: one entry at an index."""
 
-    def on_commit(self, node: "Node", before: int, now: int) -> None:
+    def on_commit(self, node: Node, before: int, now: int) -> None:
         log, committed = node.journal, self.history.committed
         first = log[0].index
         for index in range(max(before, first) + 1, now + 1):
@@ -113,7 +113,7 @@ class CommittedPrefix(Invariant):
 class CommitMonotonic(Invariant):
     """The commit index of a process never goes back, and never lies outside its log."""
 
-    def on_commit(self, node: "Node", before: int, now: int) -> None:
+    def on_commit(self, node: Node, before: int, now: int) -> None:
         if now < before:
             self.fail(f"of node {node.id} it went back from {before} to {now}")
         if now > node.journal.last_index:
@@ -123,11 +123,11 @@ class CommitMonotonic(Invariant):
 class StateMachineSafety(Invariant):
     """All nodes go through the same states (metadata prefix equality), each in order and each index once."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self._applied: dict[tuple[int, int], int] = {}  # (node, generation) -> index
 
-    def on_apply(self, node: "Node", index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
+    def on_apply(self, node: Node, index: int, command: bytes, state: tuple[int, bytes, bool]) -> None:
         if self.history.states.get(index, state) != state:
             self.fail(f"node {node.id} has another state after {index}")
         key = (node.id, node.generation)
@@ -138,14 +138,14 @@ class StateMachineSafety(Invariant):
         if known is not None and known[1][1:] != command:
             self.fail(f"node {node.id} applies another command than the committed one at {index}")
 
-    def on_restore(self, node: "Node", index: int, digest: int) -> None:
+    def on_restore(self, node: Node, index: int, digest: int) -> None:
         self._applied[node.id, node.generation] = index
 
 
 class SnapshotIsReplay(Invariant):
     """A state from a snapshot is the one that replay of the log gives."""
 
-    def on_restore(self, node: "Node", index: int, digest: int) -> None:
+    def on_restore(self, node: Node, index: int, digest: int) -> None:
         states = self.history.states
         while index not in states and index > 0:
             index -= 1  # entries that are no commands leave the state as it was
@@ -156,7 +156,7 @@ class SnapshotIsReplay(Invariant):
 class SnapshotKeepsTail(Invariant):
     """Entries behind a received snapshot stay if the log has its last entry: they were acknowledged."""
 
-    def on_restore(self, node: "Node", index: int, digest: int) -> None:
+    def on_restore(self, node: Node, index: int, digest: int) -> None:
         disk, log = node.disk.entries, node.journal
         if not disk or not disk[0].index <= log.last_index < disk[-1].index:
             return

@@ -113,7 +113,7 @@ def copy(job: Job) -> None:
                 job.record(message.partition(), message.key(), message.value())
 
 
-def _reader(job: Job, settings: dict[str, object]) -> "closing[Consumer]":
+def _reader(job: Job, settings: dict[str, object]) -> closing[Consumer]:
     alone = {"bootstrap.servers": job.bootstrap, "group.id": job.who, "enable.auto.commit": False}
     return closing(Consumer(alone | settings))
 

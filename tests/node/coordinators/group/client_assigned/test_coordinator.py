@@ -115,7 +115,7 @@ async def test_offsets_are_not_reset_under_members_that_have_joined_meanwhile(no
     await coordinator.commit_outside_stream(commit("", 0))
     request = pb.ResetOffsetsRequest(group_id="g", topics=["t"], earliest=EarliestOffset())
 
-    def resetting() -> "asyncio.Task[pb.ResetOffsetsResponse]":
+    def resetting() -> asyncio.Task[pb.ResetOffsetsResponse]:
         return asyncio.create_task(
             reset_offsets(request, coordinator, node.image, cast("LeaderOffsetFetcher", leaders), 1.0)
         )
@@ -162,7 +162,7 @@ async def test_no_offset_expires_under_a_member_whose_generation_is_not_stored_y
     answer.cancel()
 
 
-def joining(coordinator: GroupCoordinator) -> "asyncio.Task[object]":
+def joining(coordinator: GroupCoordinator) -> asyncio.Task[object]:
     """Let a member join as the listener does, and wait for others."""
     coordinator.membership.act("g", lambda core, _: core.on_client_assigned_join())
     return asyncio.create_task(coordinator.client_assigned.join("g", REQUEST))

@@ -90,7 +90,7 @@ class World:
         self.slots[slot] = self._new_process(f"static-{slot}" if slot % 2 else "")
         self.alive.append(self.slots[slot])
 
-    def _new_process(self, instance_id: str) -> "Process":
+    def _new_process(self, instance_id: str) -> Process:
         return Process(self, instance_id)
 
     def _disturb(self) -> None:
@@ -163,7 +163,7 @@ class World:
         if stored.get(told.member_id) != told.assignment:
             raise Violation(f"O2: {told.member_id} was told {told.assignment!r}, and {stored} is stored")
 
-    def take(self, process: "Process", partitions: frozenset[int]) -> None:
+    def take(self, process: Process, partitions: frozenset[int]) -> None:
         """A process begins to read partitions."""
         self.owned += bool(partitions)
         for other in self.alive:

@@ -30,7 +30,7 @@ class Offsets:
     def committed(self, group_id: str, partition: GroupPartition) -> pb.CommittedOffset | None:
         return COMMITTED if partition.partition == 0 else None
 
-    def commit(self, request: pb.CommitOffsetsRequest, client_id: str) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
+    def commit(self, request: pb.CommitOffsetsRequest, client_id: str) -> asyncio.Future[list[pb.OffsetCommitResult]]:
         if self.error is not None:
             raise self.error
         answer: asyncio.Future[list[pb.OffsetCommitResult]] = asyncio.get_running_loop().create_future()

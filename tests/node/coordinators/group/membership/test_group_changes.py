@@ -43,7 +43,7 @@ def test_a_stale_answer_waits_for_newer_metadata_but_not_for_ever() -> None:
 @pytest.mark.parametrize(
     ("refusal", "reason"), [(pb.REFUSAL_LIMIT, Reason.GROUP_FULL), (pb.REFUSAL_INVALID, Reason.INTERNAL)]
 )
-def test_who_cannot_join_is_told_why(refusal: "pb.Refusal.ValueType", reason: Reason) -> None:
+def test_who_cannot_join_is_told_why(refusal: pb.Refusal.ValueType, reason: Reason) -> None:
     driver = CoreDriver(t=2)
     stream = driver.join("a")
     assert driver.decide() is not None

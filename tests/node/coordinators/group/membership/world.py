@@ -67,7 +67,7 @@ class Stream:
     number: int
     client: Client
     member_id: str
-    term: "CoordinatorTerm"
+    term: CoordinatorTerm
     up: deque[Message] = field(default_factory=deque)
     down: deque[Message] = field(default_factory=deque)
     is_known: bool = False
@@ -79,7 +79,7 @@ class Stream:
 class Command:
     """A change that was sent to the metadata."""
 
-    term: "CoordinatorTerm"
+    term: CoordinatorTerm
     change: pb.GroupChange
     result: pb.ChangeResult | None = None
     answered: bool = False
@@ -89,7 +89,7 @@ class Command:
 class Commit:
     """A commit outside any stream, so that it may arrive late."""
 
-    term: "CoordinatorTerm"
+    term: CoordinatorTerm
     member_id: str
     generation: int
     partition: GroupPartition
@@ -100,7 +100,7 @@ class Commit:
 class Beat:
     """A heartbeat outside the stream, or its acknowledgement."""
 
-    term: "CoordinatorTerm"
+    term: CoordinatorTerm
     client: Client
     member_id: str
     sequence: int

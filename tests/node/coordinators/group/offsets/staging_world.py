@@ -90,7 +90,7 @@ class Request:
 class WorldRegistrar(TransactionRegistrar):
     """Questions to the coordinator of the transactions. They are delivered when the world likes."""
 
-    def __init__(self, world: "StagingWorld") -> None:
+    def __init__(self, world: StagingWorld) -> None:
         self.world = world
 
     def ask(
@@ -110,7 +110,7 @@ class WorldRegistrar(TransactionRegistrar):
 class Coordinator(Stand):
     """The group's coordinator in one leadership. Who may commit is known to the world."""
 
-    def __init__(self, world: "StagingWorld") -> None:
+    def __init__(self, world: StagingWorld) -> None:
         self.world = world
         latest: Latest = {}
         collect_latest(latest, world.log)

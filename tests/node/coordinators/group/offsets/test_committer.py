@@ -112,7 +112,7 @@ class World:
 
     # ---- actions of tests
 
-    def commit(self, offsets: dict[int, int], sequence: int = 0, group_id: str = "g") -> "Answer":
+    def commit(self, offsets: dict[int, int], sequence: int = 0, group_id: str = "g") -> Answer:
         """Commit offsets by partition."""
         request = pb.CommitOffsetsRequest(group_id=group_id, member_id="m", generation=1, sequence=sequence)
         for partition, offset in offsets.items():
