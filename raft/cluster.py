@@ -32,7 +32,7 @@ from typing import NamedTuple
 import grpc
 from pysyncobj import FAIL_REASON
 
-from penstock.raft.addressee import NodeAddressee
+from penstock.raft.callee import Callee
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
 from penstock.raft.errors import OutcomeUnknown, OutdatedJournalError, RaftError, SubmitRefused, TwinError
 from penstock.raft.journal import RaftJournal
@@ -199,9 +199,9 @@ class RaftNode:
         """What this node knows of its cluster's UUID, durably: see `raft.cluster_uuid`. Known after the start."""
         return self._cluster_uuid
 
-    def addressee(self, node_id: int) -> NodeAddressee:
+    def callee(self, node_id: int) -> Callee:
         """Return how calls name a node of this cluster. Known after the start."""
-        return NodeAddressee(self.cluster_id, self._cluster_uuid, node_id, self._journal_ids())
+        return Callee(self.cluster_id, self._cluster_uuid, node_id, self._journal_ids())
 
     def _journal_ids(self) -> frozenset[bytes]:
         """Return the ids of this node's journal and the registered ones, if the cluster was founded without a UUID."""

@@ -41,7 +41,7 @@ from penstock.protocol.connecting import Outage, plain_reason
 from penstock.protocol.keepalive import FIXED_WINDOW
 from penstock.protocol.stream_status import StreamEndStatus
 from penstock.raft import messages
-from penstock.raft.addressee import NodeAddressee, addressed
+from penstock.raft.callee import Callee, addressed
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
 from penstock.raft.errors import NodeIdTakenError, TwinError
 from penstock.raft.journal_records import JournalIdentity
@@ -268,9 +268,7 @@ class OutboundPeerStream:
 
     async def _session(self, address: str) -> None:
         self._misses += 1
-        async with addressed(
-            self._transport.channel(address), partial(self._transport.addressee, self.peer)
-        ) as channel:
+        async with addressed(self._transport.channel(address), partial(self._transport.callee, self.peer)) as channel:
             own_uuid = self._transport.cluster_uuid()
             call = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
             status = StreamEndStatus(call)
@@ -430,9 +428,9 @@ class RaftTransport:
         """Open a channel to a peer's listener, with the credentials of this moment."""
         return self.open_channel(address, None if self._credentials is None else self._credentials())
 
-    def addressee(self, peer: int) -> NodeAddressee:
+    def callee(self, peer: int) -> Callee:
         """Return how a call names a peer."""
-        return NodeAddressee(self.identity.cluster_id, self.cluster_uuid(), peer)
+        return Callee(self.identity.cluster_id, self.cluster_uuid(), peer)
 
     def hello(self, peer: int) -> raft_pb2.RaftHello:
         """Return this node's greeting."""

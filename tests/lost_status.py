@@ -6,7 +6,7 @@ from unittest import mock
 import grpc
 
 from penstock.protocol.errors import PenstockError, to_status
-from penstock.raft.addressee import DETAILS_KEY
+from penstock.raft.callee import DETAILS_KEY
 
 
 @contextlib.asynccontextmanager

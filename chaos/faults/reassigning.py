@@ -193,10 +193,10 @@ def _for_controller(cluster: ClusterDescription) -> tuple[tuple[str, bytes], ...
     """Return the gRPC metadata that addresses a call to the controller. A cluster without a UUID needs none."""
     if not cluster.cluster_uuid:
         return ()
-    addressee = raft_pb2.Addressee(
+    callee = raft_pb2.Addressee(
         cluster_id=cluster.cluster_id, cluster_uuid=cluster.cluster_uuid, node_id=cluster.controller or 0
     )
-    return (("penstock-addressee-bin", addressee.SerializeToString()),)
+    return (("penstock-addressee-bin", callee.SerializeToString()),)
 
 
 async def _ask(

@@ -11,7 +11,7 @@ from typing import Any
 
 from penstock.client.checks import not_open
 from penstock.client.errors import UnknownTopicError, access_denied
-from penstock.client.network.addressee import ClusterGoneError
+from penstock.client.network.callee import ClusterGoneError
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.metadata import user_of
 from penstock.client.network.retry import CallRetryPolicy

@@ -195,7 +195,7 @@ class MetadataCatalog:
             return []
         isr = self._described[topic].partitions[partition].isr
         near = [node_id for node_id in isr if self._racks.get(node_id) == rack]
-        return [self.brokers[node_id] for node_id in near if self.addressee_at(self.brokers[node_id]) == node_id]
+        return [self.brokers[node_id] for node_id in near if self.callee_at(self.brokers[node_id]) == node_id]
 
     def one_address_error(self) -> InvalidRequestError | None:
         """Return an error if all nodes advertise the same address, for a client that must reach each node."""
@@ -218,7 +218,7 @@ class MetadataCatalog:
             return None
         return next((node_id for node_id, advertised in self.brokers.items() if advertised == address), None)
 
-    def addressee_at(self, address: str) -> int | None:
+    def callee_at(self, address: str) -> int | None:
         """Return the node that has this address, or None if none or several do. Live nodes go before fenced ones."""
         nodes = [node_id for node_id, advertised in self.brokers.items() if advertised == address]
         nodes = [node_id for node_id in nodes if node_id not in self._fenced] or nodes

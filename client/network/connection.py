@@ -17,7 +17,6 @@ import grpc
 
 from penstock.client.checks import invalid
 from penstock.client.errors import RefusedError, TlsError, UnavailableError
-from penstock.client.network.addressee import ClusterBoundChannel, ClusterIdentityGuard
 from penstock.client.network.advertised import (
     PATIENCE,
     SAY_AFTER_S,
@@ -26,6 +25,7 @@ from penstock.client.network.advertised import (
     outage,
     unreachable,
 )
+from penstock.client.network.callee import ClusterBoundChannel, ClusterIdentityGuard
 from penstock.client.network.channels import CLIENT_ID, CONNECTING_WATCH_S, BlockingChannel, ChannelOptions
 from penstock.client.network.connection_errors import (
     ConnectionPath,
@@ -253,7 +253,7 @@ class BrokerConnectionPool:
         """Some broker has accepted a connection."""
         self.advertised_by: Callable[[str], AdvertisedBroker | None] = lambda _: None
         """Returns the node that advertises an address."""
-        self.addressee_at: Callable[[str], int | None] = lambda _: None
+        self.callee_at: Callable[[str], int | None] = lambda _: None
         """Returns the node that calls to an address are for."""
         self.cluster = ClusterIdentityGuard()
         self.uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
@@ -297,7 +297,7 @@ class BrokerConnectionPool:
             mapped = self._mapped(address)
             channel = self._dial(mapped, self._credentials, _options(mapped, self.client_id))
             way = ConnectionPath(mapped, proxy_for(mapped, os.environ), self._credentials, self.uses_tls)
-            addressed = ClusterBoundChannel(channel, address, self.cluster, lambda: self.addressee_at(address))
+            addressed = ClusterBoundChannel(channel, address, self.cluster, lambda: self.callee_at(address))
             connection = self._open[address] = BrokerConnection(address, addressed, way)
         return connection
 

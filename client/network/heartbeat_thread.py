@@ -14,7 +14,7 @@ import grpc
 
 from penstock.client import green
 from penstock.client.clock import Clock
-from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.callee import ClusterIdentityGuard
 from penstock.client.network.channels import BlockingChannel
 from penstock.client.network.failures import error_of_call
 from penstock.protocol.address import address_text

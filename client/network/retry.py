@@ -27,12 +27,12 @@ from penstock.client.errors import (
     is_retriable,
     is_unknown,
 )
-from penstock.client.network.addressee import ClusterGoneError, for_node, forwarded, is_wrong_addressee
+from penstock.client.network.callee import ClusterGoneError, for_node, forwarded, is_wrong_callee
 from penstock.client.network.connection import BrokerConnection, BrokerConnectionPool
 from penstock.client.network.connection_errors import is_explained, refused
 from penstock.client.network.failures import UnknownCallError, error_of_call
-from penstock.protocol.addressee import OTHER_NODE, WENT_BACK, WRONG_ADDRESSEE
 from penstock.protocol.backoff import Backoff
+from penstock.protocol.callee import OTHER_NODE, WENT_BACK, WRONG_CALLEE
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -155,7 +155,7 @@ class RetryingCaller:
                 raise _final(closed, unknown=write) from None
             except grpc.aio.AioRpcError as failure:
                 error = error_of_call(failure, write=write)
-            if not is_wrong_addressee(error):
+            if not is_wrong_callee(error):
                 break
         raise error
 
@@ -185,7 +185,7 @@ class RetryingCaller:
             return await once(rpc, address=address)
         except UnavailableError as error:
             detour_address = connections.load_balancer() if connections.is_out_of_reach(address) else None
-            if error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
+            if error.metadata.get(WRONG_CALLEE) == OTHER_NODE:
                 detour_address = address
             if connections.needs_each_node or detour_address is None:
                 raise

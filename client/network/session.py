@@ -10,7 +10,7 @@ from penstock.client import clock
 from penstock.client.checks import invalid
 from penstock.client.errors import ClientClosedError
 from penstock.client.network import forks
-from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.callee import ClusterIdentityGuard
 from penstock.client.network.channels import check_channels
 from penstock.client.network.connection import BrokerConnectionPool, parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
@@ -78,7 +78,7 @@ class ClientSession:
         self.connections.cluster = ClusterIdentityGuard(addresses, dependencies.address_of)
         self.metadata = MetadataUpdater(addresses, self.connections, self.clock, self.rng)
         self.connections.advertised_by = self.metadata.catalog.advertiser
-        self.connections.addressee_at = self.metadata.catalog.addressee_at
+        self.connections.callee_at = self.metadata.catalog.callee_at
         self.caller = RetryingCaller(self.connections, self.metadata.addresses, self.clock, self.rng)
 
     def start(self) -> None:

@@ -16,7 +16,7 @@ import grpc
 
 from penstock.client.clock import Clock
 from penstock.client.errors import OutcomeUnknownError, is_unknown
-from penstock.client.network.addressee import ClusterBoundChannel
+from penstock.client.network.callee import ClusterBoundChannel
 from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.failures import error_of_call
 from penstock.client.producer.accumulator import (
@@ -271,7 +271,7 @@ class LeaderProduceStream:
             try:
                 connection = await connections.ready(self.address)
                 if not self._acked:  # without acks, a refused stream would go unnoticed, so ask first
-                    await connection.greet(connections.addressee_at(self.address))
+                    await connection.greet(connections.callee_at(self.address))
             except PenstockError as trouble:
                 self.trouble = trouble
                 self._owner.unreachable()

@@ -18,7 +18,7 @@ from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.protocol.tuples import new
-from penstock.raft.addressee import WRONG_ADDRESSEE
+from penstock.raft.callee import WRONG_CALLEE
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
 
 RETRY_S = 0.05
@@ -301,7 +301,7 @@ class Forwarder:
 
     def explained(self, owner: Owner, error: PenstockError, effect: Effect) -> PenstockError:
         """Return what the error of an attempt means for its caller."""
-        if WRONG_ADDRESSEE in error.metadata:
+        if WRONG_CALLEE in error.metadata:
             return self._error(owner, f"cannot be reached: {error.message}")
         if error.reason is Reason.OUTCOME_UNKNOWN:
             return self._error(owner, f"did not complete the call: {error.message}", is_harmless=effect is Effect.NONE)

@@ -21,7 +21,7 @@ from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
 from penstock.protocol.stream_status import StreamEndStatus
-from penstock.raft.addressee import WRONG_ADDRESSEE
+from penstock.raft.callee import WRONG_CALLEE
 
 _log = logging.getLogger("penstock.node.cluster.multiplexer")
 
@@ -185,7 +185,7 @@ def _settle(future: asyncio.Future[bytes], on_late: LateAnswer | None, outcome: 
 
 def _is_from_stranger(error: grpc.aio.AioRpcError) -> bool:
     """Return whether a stream was refused before its handler began, because it had reached the wrong server."""
-    return error.code() is grpc.StatusCode.UNIMPLEMENTED or WRONG_ADDRESSEE in from_call(error).metadata
+    return error.code() is grpc.StatusCode.UNIMPLEMENTED or WRONG_CALLEE in from_call(error).metadata
 
 
 class MultiplexClient:

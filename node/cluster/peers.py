@@ -24,7 +24,7 @@ from penstock.protocol.keepalive import (
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.protocol.loop_grpc.channel import LoopChannel
 from penstock.protocol.loop_grpc.options import PENDING_CALLS
-from penstock.raft.addressee import IdentityCheckedPeerChannel, NodeAddressee, addressed
+from penstock.raft.callee import Callee, IdentityCheckedPeerChannel, addressed
 from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
@@ -192,12 +192,12 @@ class PeerChannelPool:
     def __init__(
         self,
         find: Callable[[int], PeerEndpoint | None],
-        addressee: Callable[[int], NodeAddressee],
+        callee: Callable[[int], Callee],
         open_channel: OpenChannel = channel_to,
         credentials: Callable[[], grpc.ChannelCredentials | None] = lambda: None,
     ) -> None:
         self._find = find
-        self._addressee = addressee
+        self._callee = callee
         self._open_channel = open_channel
         self._credentials = credentials
         self._channels: dict[int, _CachedPeerChannel] = {}
@@ -227,7 +227,7 @@ class PeerChannelPool:
         return None if peer is None else self._open(node_id, peer.endpoint, self._credentials())
 
     def _open(self, node_id: int, endpoint: Endpoint, credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
-        return addressed(self._open_channel(endpoint, credentials), partial(self._addressee, node_id))
+        return addressed(self._open_channel(endpoint, credentials), partial(self._callee, node_id))
 
     def _end_later(self, channel: grpc.aio.Channel, last_calls_s: float | None) -> None:
         """Close a channel in the background. Calls in progress get `last_calls_s` to finish."""

@@ -12,12 +12,12 @@ import grpc
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.node.founding.decision import Stage
 from penstock.node.network.tls.credentials import InterNodeTls
-from penstock.node.services.rpc.addressee_check import at_both_paths
+from penstock.node.services.rpc.callee_check import at_both_paths
 from penstock.node.services.rpc.server import GrpcListener
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.connecting import plain_reason
-from penstock.raft.addressee import CONSENSUS_PATH, NodeAddressee, metadata_for, refusal
+from penstock.raft.callee import CONSENSUS_PATH, Callee, metadata_for, refusal
 from penstock.raft.transport import grpcio_channel
 
 STAGE_KEY = "penstock-stage"
@@ -30,7 +30,7 @@ class NoAnswerError(Exception):
     """The node does not answer, or something else does at its address."""
 
 
-async def ask(node: NodeAddressee, address: Endpoint, tls: InterNodeTls | None) -> Stage:
+async def ask(node: Callee, address: Endpoint, tls: InterNodeTls | None) -> Stage:
     """Return the stage of a node. Raises NoAnswerError."""
     async with grpcio_channel(str(address), None if tls is None else tls.channel()) as channel:
         call = raft_pb2_grpc.RaftServiceStub(channel).Exchange(metadata=metadata_for(node), timeout=TIMEOUT_S)
@@ -46,7 +46,7 @@ async def ask(node: NodeAddressee, address: Endpoint, tls: InterNodeTls | None) 
 
 
 class _UnstartedNode(raft_pb2_grpc.RaftServiceServicer):
-    def __init__(self, own: NodeAddressee, stage: Callable[[], Stage]) -> None:
+    def __init__(self, own: Callee, stage: Callable[[], Stage]) -> None:
         self._own, self._stage = own, stage
 
     async def Exchange(self, _requests: AsyncIterator[raft_pb2.ExchangeRequest], context: Context) -> None:  # type: ignore[override]  # noqa: N802  it sends nothing
@@ -59,7 +59,7 @@ class _UnstartedNode(raft_pb2_grpc.RaftServiceServicer):
 
 @contextlib.asynccontextmanager
 async def answering(
-    own: NodeAddressee, address: Endpoint, tls: InterNodeTls | None, stage: Callable[[], Stage]
+    own: Callee, address: Endpoint, tls: InterNodeTls | None, stage: Callable[[], Stage]
 ) -> AsyncIterator[None]:
     """Tell other nodes the stage of this one, which has not started. Raises ListenError."""
     server = grpc.aio.server(options=[("grpc.so_reuseport", 0)], maximum_concurrent_rpcs=MAX_CALLS)

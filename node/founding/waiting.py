@@ -14,7 +14,7 @@ from penstock.node.process.log_output import configure_logging
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.services.rpc.server import ListenError
 from penstock.node.settings.config import ConfigError, Endpoint, NodeConfig, load
-from penstock.raft.addressee import NodeAddressee
+from penstock.raft.callee import Callee
 from penstock.raft.cluster_uuid import UNKNOWN
 
 PAUSE_S = 0.5
@@ -54,7 +54,7 @@ async def _take_steps(
     format_folder: Callable[[bool, Path], None],
 ) -> None:
     tls = None if config.peer_tls is None else InterNodeTls(config.peer_tls, config.peer_advertise.host)
-    named, own_stage = partial(NodeAddressee, cluster_id, UNKNOWN), partial(stage_of, config.data_dir)
+    named, own_stage = partial(Callee, cluster_id, UNKNOWN), partial(stage_of, config.data_dir)
     addresses = {**non_voters, **config.voters}
     silences: dict[int, str] = {}
 

@@ -2,7 +2,7 @@
 
 Each subsystem adds its own services. Those that span several subsystems are added here. Contains no other logic.
 
-`peer` is the server for other nodes. A call's "addressee" is the node and cluster that its
+`peer` is the server for other nodes. A call's "callee" is the node and cluster that its
 caller means to reach; a call that arrives elsewhere is refused or forwarded. "Figures" are the console's statistics.
 """
 
@@ -37,12 +37,12 @@ from penstock.node.services.admin.cluster_service import ClusterService, Undrain
 from penstock.node.services.admin.restore_point_service import RestorePointService
 from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
-from penstock.node.services.rpc.addressee_check import (
-    ClientTargetCheckInterceptor,
-    PeerTargetCheckInterceptor,
+from penstock.node.services.rpc.callee_check import (
+    ClientCalleeCheckInterceptor,
+    PeerCalleeCheckInterceptor,
     at_both_paths,
 )
-from penstock.node.services.rpc.addressee_forwarding import AddresseeForwardingInterceptor, Behavior, forwarded_calls
+from penstock.node.services.rpc.callee_forwarding import Behavior, CalleeForwardingInterceptor, forwarded_calls
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.peer_check import is_node, peer_checks
 from penstock.node.services.rpc.readdressing import ReaddressingInterceptor
@@ -70,19 +70,19 @@ class GrpcServers:
         readdressing = ReaddressingInterceptor(listener_by_port, lambda: parts.cluster.view.image)
         interceptors = (
             GrpcRequestCounter(parts.partitions.replicas.counters),
-            ClientTargetCheckInterceptor(lambda: parts.cluster.raft.addressee(node.config.node_id)),
+            ClientCalleeCheckInterceptor(lambda: parts.cluster.raft.callee(node.config.node_id)),
             *parts.access.interceptors(
                 RequestReader(node.config.limits.request_objects),
                 *([readdressing] if listener_by_port else []),
                 TakeStreamInterceptor(parts.partitions.replicas.counters, parts.access.log_in),
             ),
             QuotaInterceptor(parts.records.quotas),
-            AddresseeForwardingInterceptor(
+            CalleeForwardingInterceptor(
                 node.config.node_id, parts.records.locator, parts.cluster.readers_forwarder, self._runs
             ),
         )
-        addressee = PeerTargetCheckInterceptor(lambda: parts.cluster.raft.addressee(node.config.node_id))
-        self.peer = node.platform.server((*peer_checks(node.config.peer_tls), addressee), AT_PEER_LISTENER)
+        callee = PeerCalleeCheckInterceptor(lambda: parts.cluster.raft.callee(node.config.node_id))
+        self.peer = node.platform.server((*peer_checks(node.config.peer_tls), callee), AT_PEER_LISTENER)
         self._peer_services = at_both_paths(self.peer)  # adds each service with and without the peers' path prefix
         self.client = node.platform.server(interceptors, options_for_clients(node.config.limits))
         self._share_budget()
@@ -184,7 +184,7 @@ class GrpcServers:
         pause = CommitPause(parts.transactions.coordinators.all)
         restore_points = RestorePointService(parts.records.locator, reader, pause, parts.groups.coordinators)
         restore_point_service_pb2_grpc.add_RestorePointServiceServicer_to_server(restore_points, server)
-        # The handlers for calls that another node passes on because this node is their addressee.
+        # The handlers for calls that another node passes on because this node is their callee.
         of_leaders: dict[str, Behavior] = {
             "ListOffsets": parts.records.consumer.list_offsets,
             "TrimPartitions": topics.TrimPartitions,

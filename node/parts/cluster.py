@@ -158,4 +158,4 @@ class ClusterSubsystem(Subsystem):
 
     def _new_channels(self, overrides: ChannelOptions) -> PeerChannelPool:
         open_channel = partial(self._node.platform.channel, overrides=overrides)
-        return PeerChannelPool(self._find_peer, self.raft.addressee, open_channel, self._peer_credentials)
+        return PeerChannelPool(self._find_peer, self.raft.callee, open_channel, self._peer_credentials)

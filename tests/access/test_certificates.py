@@ -20,12 +20,12 @@ from penstock.client.certificates.names import CLIENT_AUTHORITY, NODE_AUTHORITY,
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
-from penstock.raft.addressee import metadata_for
+from penstock.raft.callee import metadata_for
 from penstock.v1 import access_service_pb2 as pb
 from tests.access.callers import Caller
 from tests.access.served import served_methods
 from tests.access.table import GRPC, full_name, rows
-from tests.cluster.peer_port import addressee_in
+from tests.cluster.peer_port import callee_in
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -128,7 +128,7 @@ async def test_the_peer_port_answers_nodes_alone(secure: DevCluster, tmp_path: P
     peer, methods = secure.plan.nodes[0].peer, sorted(for_nodes)
     assert len(methods) > 20
     async with Admin(secure.bootstrap, credentials=shown(secure, CLIENT_AUTHORITY, "alice")) as admin:
-        named = metadata_for(await addressee_in(admin, 1))
+        named = metadata_for(await callee_in(admin, 1))
     assert answers(peer, None, methods, named) == {"UNAVAILABLE"}
     for name in ("", "alice", node_file(2), "gone", peer_file(GONE), peer_file(LATE)):
         assert answers(peer, shown(secure, NODE_AUTHORITY, name), methods, named) == {"UNAVAILABLE"}, name

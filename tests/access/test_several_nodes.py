@@ -19,7 +19,7 @@ from penstock.client.local.ports import free_ports
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.guard.access.first_administrator import name_administrator
 from penstock.node.process.clock import wall_ms
-from penstock.protocol.addressee import FORWARD_KEY, NODE_ID_KEY
+from penstock.protocol.callee import FORWARD_KEY, NODE_ID_KEY
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import access_service_pb2 as access

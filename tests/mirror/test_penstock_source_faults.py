@@ -10,7 +10,7 @@ from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Acl, Admin, TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.client.network import addressee
+from penstock.client.network import callee
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.source import SourceFaultKind
@@ -70,7 +70,7 @@ async def test_rule_61_an_unclean_election_is_noticed_and_a_clean_one_is_followe
 
 
 async def test_a_namesake_at_the_same_address_is_not_followed(tmp_path, monkeypatch):
-    monkeypatch.setattr(addressee, "GONE_AFTER_S", 0)
+    monkeypatch.setattr(callee, "GONE_AFTER_S", 0)
     plan = make_plan(free_ports(2), limits=CALM)
     address = plan.nodes[0].client
     async with opened(address) as (admin, source):

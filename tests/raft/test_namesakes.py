@@ -7,7 +7,7 @@ import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.internal.v1 import raft_pb2_grpc
-from penstock.node.services.rpc.addressee_check import PeerTargetCheckInterceptor, at_both_paths
+from penstock.node.services.rpc.callee_check import PeerCalleeCheckInterceptor, at_both_paths
 from penstock.node.services.rpc.server import new_server
 from penstock.raft.cluster import RaftConfig, RaftNode
 from penstock.raft.journal import RaftJournal
@@ -29,7 +29,7 @@ class Node(Member):
     async def bind(self) -> None:
         self.machine = MetadataStateMachine(lambda _: None)
         self.proxy = RaftNode(RaftConfig(self.node_id, self.root, {}), self.machine).servicer()
-        self.server = new_server([PeerTargetCheckInterceptor(lambda: self.node.addressee(self.node_id))])
+        self.server = new_server([PeerCalleeCheckInterceptor(lambda: self.node.callee(self.node_id))])
         raft_pb2_grpc.add_RaftServiceServicer_to_server(self.proxy, at_both_paths(self.server))
         self.port = self.server.add_insecure_port(f"127.0.0.1:{self.port}")
 

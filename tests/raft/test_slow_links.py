@@ -6,7 +6,7 @@ import pysyncobj.syncobj as library
 import pytest
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
-from penstock.node.services.rpc.addressee_check import at_both_paths
+from penstock.node.services.rpc.callee_check import at_both_paths
 from penstock.raft import messages, parts, transport
 from penstock.raft.cluster import RaftConfig
 from penstock.raft.journal import RaftJournal

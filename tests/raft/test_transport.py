@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 
 from penstock.internal.v1 import raft_pb2, raft_pb2_grpc
 from penstock.node.cluster.peers import consensus_channel
-from penstock.node.services.rpc.addressee_check import at_both_paths
+from penstock.node.services.rpc.callee_check import at_both_paths
 from penstock.protocol.loop_grpc import dialing
 from penstock.raft import messages, transport
-from penstock.raft.addressee import wrong_addressee
+from penstock.raft.callee import wrong_callee
 from penstock.raft.journal_records import JournalIdentity, RaftLogEntry
 from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
 from penstock.raft.snapshot import SnapshotChunk
@@ -295,7 +295,7 @@ def test_connecting_and_the_greeting_have_a_second_each(connect_s, answer_s, end
 
 async def test_the_log_has_a_refusal_that_has_crossed_the_greeting(caplog) -> None:
     caplog.set_level("INFO", transport.log.name)
-    async with refusing_during_a_write(wrong_addressee("this is node 3")) as address, ends(End(1)) as (one,):
+    async with refusing_during_a_write(wrong_callee("this is node 3")) as address, ends(End(1)) as (one,):
         one.transport.set_voters({2: address})
         await until(lambda: "no consensus stream" in caplog.text)
     assert f"no consensus stream to node 2 at {address}, trying again: this is node 3" in caplog.messages

@@ -1,6 +1,6 @@
 """Remembers what the interceptors have decided for a small call, so that further ones need no handler (ADR 37).
 
-The addressee, the login, the rights and the quotas are checked by the interceptors alone. An admission remembers that
+The callee, the login, the rights and the quotas are checked by the interceptors alone. An admission remembers that
 they have let a call with some headers, on some connection, use some topics at once. It holds only while nothing has
 changed on which they decide. Whatever is not certain is left to them: the call is served alone. Loop thread only.
 """

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from penstock.node.process.clock import loop_s
 from penstock.node.services.rpc.status import Context
-from penstock.protocol.addressee import WENT_BACK
+from penstock.protocol.callee import WENT_BACK
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused

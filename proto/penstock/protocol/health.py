@@ -2,7 +2,7 @@
 
 import grpc
 
-from penstock.protocol.addressee import CLUSTER_ID_KEY
+from penstock.protocol.callee import CLUSTER_ID_KEY
 
 _HEALTH = "/grpc.health.v1.Health/Check"
 _IDENTITY = "/penstock.v1.AccessService/GetIdentity"

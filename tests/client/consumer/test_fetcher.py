@@ -13,7 +13,7 @@ from penstock.client.consumer import fetcher as fetcher_module
 from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.errors import make_error
-from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.callee import ClusterIdentityGuard
 from penstock.client.network.catalog import MetadataCatalog
 from penstock.client.records import PartitionOffset, TopicPartition
 from penstock.protocol.errors import PenstockError

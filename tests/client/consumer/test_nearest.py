@@ -11,7 +11,7 @@ import pytest
 from penstock.client import Consumer, InvalidRequestError
 from penstock.client.consumer.fetcher import MAX_FAULTS, ConsumerFetcher
 from penstock.client.consumer.options import ConsumerConfig
-from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.callee import ClusterIdentityGuard
 from penstock.client.network.catalog import MetadataCatalog
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError

@@ -13,7 +13,7 @@ from grpc.aio import AioRpcError, Metadata
 from penstock.client import Admin, Consumer, Producer, RequestTimeoutError, TopicPartition, UnavailableError, blocking
 from penstock.client.clock import SystemClock
 from penstock.client.errors import RefusedError
-from penstock.client.network.addressee import ClusterIdentityGuard
+from penstock.client.network.callee import ClusterIdentityGuard
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.retry import REFUSED_TIMEOUT_MS, CallRetryPolicy, RetryingCaller
 from penstock.protocol.errors import PenstockError

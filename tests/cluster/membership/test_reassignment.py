@@ -12,7 +12,7 @@ from penstock.internal.v1 import controller_pb2, controller_pb2_grpc
 from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
 from tests.cluster.conftest import CALM
-from tests.cluster.peer_port import addressee_in, peer_channel
+from tests.cluster.peer_port import callee_in, peer_channel
 from tests.cluster.reading import POLL_S, controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.waiting import poll_until
@@ -28,7 +28,7 @@ async def reassign(cluster: DevCluster, admin: Admin, topic: str, replicas: list
 
     async def is_accepted() -> bool:
         controller = await controller_of(admin)
-        async with peer_channel(cluster, controller, await addressee_in(admin, controller)) as channel:
+        async with peer_channel(cluster, controller, await callee_in(admin, controller)) as channel:
             stub = controller_pb2_grpc.ControllerServiceStub(channel)
             try:
                 response = await stub.ReassignPartitions(request, timeout=60)

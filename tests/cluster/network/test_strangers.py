@@ -17,7 +17,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome
 from penstock.v1 import topic_service_pb2
 from tests.cluster.conftest import CALM
-from tests.cluster.peer_port import addressee_in, peer_channel
+from tests.cluster.peer_port import callee_in, peer_channel
 from tests.cluster.reading import create_topic, healthy
 from tests.nodes import formatted, running
 from tests.waiting import poll_until
@@ -49,17 +49,17 @@ def test_a_node_whose_ports_another_cluster_has_taken_does_not_pass_for_serving(
 async def test_a_controller_obeys_only_calls_that_are_for_it(single: DevCluster) -> None:
     request = controller_pb2.DeleteTopicRequest(request=topic_service_pb2.DeleteTopicRequest(name="orders"))
 
-    async def delete(addressee) -> None:
-        async with peer_channel(single, 1, addressee) as channel:
+    async def delete(callee) -> None:
+        async with peer_channel(single, 1, callee) as channel:
             await answer_of(controller_pb2_grpc.ControllerServiceStub(channel).DeleteTopic(request, timeout=60))
 
     async with Admin(single.bootstrap) as admin:
         await admin.create_topic("orders", 1, 1)
-        own = await addressee_in(admin, 1)
+        own = await callee_in(admin, 1)
         others = [{"cluster_id": "staging"}, {"cluster_uuid": "5f0c1b1e"}, {"cluster_uuid": ""}, {"node_id": 2}]
-        for addressee in (None, *(own._replace(**other) for other in others)):
+        for callee in (None, *(own._replace(**other) for other in others)):
             with pytest.raises(PenstockError, match="this is node 1 of cluster 'production'") as refused:
-                await delete(addressee)
+                await delete(callee)
             assert refused.value.outcome is Outcome.RETRIABLE
         assert [topic.name for topic in await admin.list_topics()] == ["orders"]
         await delete(own)

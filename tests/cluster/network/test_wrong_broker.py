@@ -26,7 +26,7 @@ from tests.waiting import until
 pytestmark = pytest.mark.long
 
 WAIT_MS = 60_000
-GONE_AFTER_S = "penstock.client.network.addressee.GONE_AFTER_S"
+GONE_AFTER_S = "penstock.client.network.callee.GONE_AFTER_S"
 
 
 class Name:

@@ -12,7 +12,7 @@ from penstock.internal.v1 import controller_pb2, controller_pb2_grpc
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import OFFSETS_TOPIC
 from penstock.v1 import producer_service_pb2, producer_service_pb2_grpc
-from tests.cluster.peer_port import addressee_in, peer_channel
+from tests.cluster.peer_port import callee_in, peer_channel
 from tests.cluster.reading import read_all
 
 pytestmark = pytest.mark.long
@@ -23,7 +23,7 @@ TIMEOUT_S = 60
 async def ensure(cluster: DevCluster) -> controller_pb2.EnsureInternalTopicResponse:
     """As a node asks the controller."""
     request = controller_pb2.EnsureInternalTopicRequest(name=OFFSETS_TOPIC)
-    async with Admin(cluster.bootstrap) as admin, peer_channel(cluster, 1, await addressee_in(admin, 1)) as channel:
+    async with Admin(cluster.bootstrap) as admin, peer_channel(cluster, 1, await callee_in(admin, 1)) as channel:
         stub = controller_pb2_grpc.ControllerServiceStub(channel)
         return await stub.EnsureInternalTopic(request, timeout=TIMEOUT_S)
 

@@ -7,7 +7,7 @@ from penstock.internal.v1 import controller_pb2_grpc, metadata_pb2, raft_pb2_grp
 from penstock.node.cluster.controller import Controller, ControllerClient, controller_service
 from penstock.node.cluster.peers import PeerChannelPool, PeerEndpoint, refuses
 from penstock.node.cluster.session import BrokerLifecycleManager
-from penstock.node.services.rpc.addressee_check import PeerTargetCheckInterceptor, at_both_paths
+from penstock.node.services.rpc.callee_check import PeerCalleeCheckInterceptor, at_both_paths
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.raft.cluster import RaftConfig, RaftNode
@@ -58,7 +58,7 @@ class MetadataNode:
         )
         self.raft = RaftNode(config, machine)
         await self.raft.start()
-        self.peers = PeerChannelPool(lambda node_id: PeerEndpoint(self._address(node_id)), self.raft.addressee)
+        self.peers = PeerChannelPool(lambda node_id: PeerEndpoint(self._address(node_id)), self.raft.callee)
         self.controller = Controller(
             self.raft,
             self.view,
@@ -78,7 +78,7 @@ class MetadataNode:
         self.session = BrokerLifecycleManager(
             self._registration, self.client, self.view, LIMITS, store_state=lambda: STORE_STATE_OK
         )
-        self.server = new_server([PeerTargetCheckInterceptor(lambda: self.raft.addressee(self.node_id))])
+        self.server = new_server([PeerCalleeCheckInterceptor(lambda: self.raft.callee(self.node_id))])
         raft_pb2_grpc.add_RaftServiceServicer_to_server(self.raft.servicer(), at_both_paths(self.server))
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(
             controller_service(self.controller), at_both_paths(self.server)

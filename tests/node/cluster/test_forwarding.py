@@ -23,7 +23,7 @@ from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.addressee import wrong_addressee
+from penstock.raft.callee import wrong_callee
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from tests.node.services.records.test_publish_fates import in_virtual_time
 
@@ -173,7 +173,7 @@ def test_an_owner_that_cannot_be_reached_is_named_with_its_address():
 
 
 def test_a_stranger_at_the_owners_address_has_done_nothing():
-    error, _ = call(Effect.UNREPEATABLE, Peer(*[wrong_addressee("this is node 7")] * 1_000))
+    error, _ = call(Effect.UNREPEATABLE, Peer(*[wrong_callee("this is node 7")] * 1_000))
     assert error.reason is Reason.LEADER_NOT_AVAILABLE
     assert "node 1 at host1:9093, cannot be reached: this is node 7" in error.message
 

@@ -10,7 +10,7 @@ from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer
 from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexService
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.addressee import wrong_addressee
+from penstock.raft.callee import wrong_callee
 from tests.lost_status import refusing_during_a_write
 
 
@@ -69,7 +69,7 @@ async def test_a_caller_that_leaves_cancels_its_call_and_a_broken_stream_ends_th
 @pytest.mark.parametrize("is_node", [True, False])
 async def test_a_call_that_has_reached_a_stranger_has_had_no_effect(is_node):
     """The address may have gone to another node, which refuses the stream, or to a program without the service."""
-    refusal = wrong_addressee("this is another node") if is_node else None
+    refusal = wrong_callee("this is another node") if is_node else None
     async with refusing_during_a_write(refusal) as address, grpc.aio.insecure_channel(address) as channel:
         with pytest.raises(PenstockError, match="another node or program") as raised:
             await MultiplexClient().call("Call", b"", channel, 60)

@@ -5,9 +5,9 @@ from typing import Any
 
 from penstock.internal.v1 import raft_pb2
 from penstock.node.cluster import peers
-from penstock.node.services.rpc import addressee_check
+from penstock.node.services.rpc import callee_check
 from penstock.raft import transport
-from penstock.raft.addressee import HEADER, AddresseeMismatch, NodeAddressee
+from penstock.raft.callee import HEADER, Callee, CalleeMismatch
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import RaftTransport
 from tests.mutation import Edit, Mutant, failures
@@ -20,11 +20,9 @@ _mutant = partial(Mutant, worlds=failures(run), budget=800)
 async def _does_not_answer(self: RaftTransport, peer: int) -> None: ...
 
 
-def _by_name_alone(own: NodeAddressee, method: str, metadata: Any) -> AddresseeMismatch | None:
+def _by_name_alone(own: Callee, method: str, metadata: Any) -> CalleeMismatch | None:
     named = raft_pb2.Addressee.FromString(dict(metadata)[HEADER])
-    return (
-        None if (named.cluster_id, named.node_id) == (own.cluster_id, own.node_id) else AddresseeMismatch("a stranger")
-    )
+    return None if (named.cluster_id, named.node_id) == (own.cluster_id, own.node_id) else CalleeMismatch("a stranger")
 
 
 MUTANTS = [
@@ -32,14 +30,14 @@ MUTANTS = [
         "calls for anybody",
         "addresses",
         "only consensus and replication compare names, and only those of cluster and node",
-        ((addressee_check, "refusal", lambda *_: None), (strangers, "NAMESAKES", 0.0)),
+        ((callee_check, "refusal", lambda *_: None), (strangers, "NAMESAKES", 0.0)),
         budget=60,
     ),
     _mutant(
         "namesakes",
         "addresses",
         "a cluster is known by its name alone",
-        ((addressee_check, "refusal", _by_name_alone),),
+        ((callee_check, "refusal", _by_name_alone),),
         budget=60,
     ),
     _mutant(

@@ -15,7 +15,7 @@ import grpc
 
 from penstock.node.network.handlers import changed
 from penstock.node.settings.config import Endpoint, NodeConfig
-from penstock.raft.addressee import CONSENSUS_PATH, method_of
+from penstock.raft.callee import CONSENSUS_PATH, method_of
 from penstock.raft.cluster_uuid import is_complete
 from tests.simulation.cluster.consensus import SimRaft
 from tests.simulation.cluster.machine import PEER_PORT, Machine, SimPlatform

@@ -182,7 +182,9 @@ Global___RaftHello: _TypeAlias = RaftHello  # noqa: Y015
 
 @_typing.final
 class Addressee(_message.Message):
-    """The node that a call on the peer listener is meant for. It is sent in the call's metadata "penstock-addressee-bin"."""
+    """The node that a call on the peer listener is meant for. It is sent in the call's metadata "penstock-addressee-bin".
+    The code calls it the callee.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -16,7 +16,7 @@ from penstock.node.services.rpc.peer_check import peer_checks
 from penstock.node.services.rpc.server import GrpcListener, new_server
 from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import PeerTlsSettings
-from penstock.raft.addressee import NodeAddressee
+from penstock.raft.callee import Callee
 from tests.certificates import Authority
 from tests.nghttp2 import LIBRARIES
 
@@ -65,7 +65,7 @@ class Node:
     async def channels_to(self, other: Node) -> AsyncIterator[PeerChannelPool]:
         channels = PeerChannelPool(
             lambda _: PeerEndpoint(other.endpoint),
-            partial(NodeAddressee, "c", ""),
+            partial(Callee, "c", ""),
             partial(channel_to, on_loop=self.calls_on_loop),
             self.security.channel,
         )

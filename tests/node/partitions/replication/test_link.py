@@ -14,7 +14,7 @@ from penstock.node.partitions.replication.events import FollowerPosition, Replic
 from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.node.process.clock import loop_s
 from penstock.node.services.rpc.server import KEEPALIVE_TIME_MS
-from penstock.raft.addressee import wrong_addressee
+from penstock.raft.callee import wrong_callee
 from penstock.storage import PartitionKey
 from tests import waiting
 from tests.lost_status import refusing_during_a_write
@@ -84,7 +84,7 @@ def test_the_log_tells_once_that_a_stream_is_missing_and_when_it_is_open_again(c
 
 async def test_the_log_has_a_refusal_that_has_crossed_the_hello(caplog) -> None:
     caplog.set_level("INFO", fetcher.LOG.name)
-    async with refusing_during_a_write(wrong_addressee("this is node 3")) as address:
+    async with refusing_during_a_write(wrong_callee("this is node 3")) as address:
         dependencies: Any = SimpleNamespace(
             node_id=2, cluster_id="c", node_epoch=5, credit_bytes=100, dial=lambda _: grpc.aio.insecure_channel(address)
         )

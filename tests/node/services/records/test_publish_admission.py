@@ -35,18 +35,18 @@ from penstock.node.services.records import admissions
 from penstock.node.services.records.producer_service import ProducerService
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_admission import METHOD, PublishAdmissions
-from penstock.node.services.rpc.addressee_check import ClientTargetCheckInterceptor
+from penstock.node.services.rpc.callee_check import ClientCalleeCheckInterceptor
 from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.access import WebTokenSettings
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.address import Address
-from penstock.protocol.addressee import ASKING, CLUSTER_ID_KEY, CLUSTER_UUID_KEY, NODE_ID_KEY
 from penstock.protocol.batch import parse, read
+from penstock.protocol.callee import ASKING, CLUSTER_ID_KEY, CLUSTER_UUID_KEY, NODE_ID_KEY
 from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.addressee import NodeAddressee
+from penstock.raft.callee import Callee
 from penstock.raft.metadata.access import AccessControlImage, AclInfo, TokenInfo, UserInfo
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.quotas import QuotaEntity
@@ -93,7 +93,7 @@ class Node:
         admitting = PublishAdmissions(self.publisher, locator, self.quotas, self.guard, limits.request_objects)
         interceptors = (
             GrpcRequestCounter(self.counters),
-            ClientTargetCheckInterceptor(self._addressee),
+            ClientCalleeCheckInterceptor(self._callee),
             AuthenticationInterceptor(self.guard, lambda _: None),
             RequestReader(limits.request_objects),
             AccessInterceptor(self.guard, lambda: self.image),
@@ -111,9 +111,9 @@ class Node:
     def now_ms(self):
         return wall_ms() + self.ahead_ms
 
-    def _addressee(self):
+    def _callee(self):
         self.handled += 1  # the first interceptor asks for each call that has a handler
-        return NodeAddressee("ours", "0" * 32, 1)
+        return Callee("ours", "0" * 32, 1)
 
     def append_batch(self, request, done):
         if self.refusal is not None:

@@ -7,7 +7,7 @@ import pytest
 
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
-from penstock.protocol.addressee import WENT_BACK
+from penstock.protocol.callee import WENT_BACK
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import SubmitRefused

@@ -4,7 +4,7 @@ import contextlib
 from dataclasses import replace
 from unittest import mock
 
-from penstock.client.network import addressee
+from penstock.client.network import callee
 from tests.simulation.cluster import world as every_world
 from tests.simulation.cluster.checks import Checks
 from tests.simulation.cluster.copying import COPIES, SOURCE, CountingClient
@@ -20,7 +20,7 @@ NAME = "penstock"
 """The only host that programs are given."""
 FIRST_NODE = 11
 """Hosts are named by the ids of their nodes."""
-OF_TWO_SITES = (addressee, "GONE_AFTER_S", 0.5), (every_world, "EVENTS_PER_S", 3 * every_world.EVENTS_PER_S)
+OF_TWO_SITES = (callee, "GONE_AFTER_S", 0.5), (every_world, "EVENTS_PER_S", 3 * every_world.EVENTS_PER_S)
 """Clients follow the name soon. Two clusters and their programs make more events than one."""
 
 

@@ -11,8 +11,11 @@ ASKING = "unknown"
 
 WENT_BACK = "went_back"
 """A key in the metadata of METADATA_BEHIND: no node has the version any more that the caller has seen."""
-WRONG_ADDRESSEE = "wrong_addressee"
-"""A key in the metadata of the NOT_SERVING with which a call is refused. It has one of the next two values."""
+WRONG_CALLEE = "wrong_addressee"
+"""A key in the metadata of the NOT_SERVING with which a call is refused. It has one of the next two values.
+
+The protocol says "addressee" for the callee.
+"""
 OTHER_CLUSTER = "cluster"
 OTHER_NODE = "node"
 SUCCESSOR = "successor"

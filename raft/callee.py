@@ -1,4 +1,4 @@
-"""Makes sure that a call between nodes reaches the node that it is meant for, its addressee (ADR 40).
+"""Makes sure that a call between nodes reaches the node that it is meant for, its callee (ADR 40).
 
 An address may have been reused by another node, even one of another cluster. So every call on the peer listener names
 the cluster and the node in its gRPC metadata, and any other node refuses it. Once a node knows its cluster's UUID, it
@@ -25,6 +25,7 @@ from penstock.protocol.versions import FULL_STOP, OLDEST_VERSION
 from penstock.raft.cluster_uuid import UPGRADED, is_complete, is_late, may_be_same, shown_journals
 
 HEADER = "penstock-addressee-bin"
+"""The key of the metadata with `raft_pb2.Addressee`. The wire's names say "addressee" for the callee."""
 PATH_PREFIX = "/addressed."
 """Replaces the slash with which the path of a method begins."""
 CONSENSUS_PATH = "/penstock.internal.v1.RaftService/Exchange"
@@ -38,7 +39,7 @@ CATCHING_UP_PATHS = frozenset(
 """The calls that a node needs to learn the UUID. A voter with a new journal gets the log only after registering."""
 DETAILS_KEY = "grpc-status-details-bin"
 """Trailing metadata with google.rpc.Status."""
-WRONG_ADDRESSEE = "wrong_addressee"
+WRONG_CALLEE = "wrong_addressee"
 """A key in the metadata of the error with which a call is refused."""
 SHOWN_CHARACTERS = 255
 """The maximum length at which a name from an unknown caller is shown."""
@@ -46,7 +47,7 @@ SHOWN_CHARACTERS = 255
 Metadata = tuple[tuple[str, bytes], ...]
 
 
-class NodeAddressee(NamedTuple):
+class Callee(NamedTuple):
     """A node of a cluster, as it knows itself, or as a caller names it."""
 
     cluster_id: str
@@ -60,7 +61,7 @@ class NodeAddressee(NamedTuple):
         return f"node {self.node_id} of cluster {self.cluster_id[:SHOWN_CHARACTERS]!r}{known}"
 
 
-class AddresseeMismatch(NamedTuple):
+class CalleeMismatch(NamedTuple):
     """The reason why a node refuses a call that is not meant for it."""
 
     text: str
@@ -69,9 +70,9 @@ class AddresseeMismatch(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def metadata_for(addressee: NodeAddressee) -> Metadata:
+def metadata_for(callee: Callee) -> Metadata:
     """Return the metadata of a call to this node."""
-    cluster_id, cluster_uuid, node_id, journal_ids = addressee
+    cluster_id, cluster_uuid, node_id, journal_ids = callee
     sent_journal_ids = shown_journals(journal_ids) if cluster_uuid == UPGRADED else []
     named = raft_pb2.Addressee(
         cluster_id=cluster_id, cluster_uuid=cluster_uuid, node_id=node_id, journal_ids=sent_journal_ids
@@ -79,9 +80,9 @@ def metadata_for(addressee: NodeAddressee) -> Metadata:
     return ((HEADER, named.SerializeToString()),)
 
 
-def path_for(addressee: NodeAddressee, method: str) -> str:
+def path_for(callee: Callee, method: str) -> str:
     """Return the path at which to call a method of this node."""
-    return PATH_PREFIX + method[1:] if is_complete(addressee.cluster_uuid) else method
+    return PATH_PREFIX + method[1:] if is_complete(callee.cluster_uuid) else method
 
 
 def method_of(path: str) -> str:
@@ -89,37 +90,37 @@ def method_of(path: str) -> str:
     return "/" + path.removeprefix(PATH_PREFIX) if path.startswith(PATH_PREFIX) else path
 
 
-def refusal(own: NodeAddressee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> AddresseeMismatch | None:
+def refusal(own: Callee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> CalleeMismatch | None:
     """Return why the node `own` must refuse a call, or None if the call is for this node."""
     header = next((value for key, value in metadata if key == HEADER), None)
     # The usual case: the header is, byte for byte, the one that this node would write for itself.
     if header == metadata_for(own)[0][1]:
         return None
     if not isinstance(header, bytes):
-        return AddresseeMismatch(
+        return CalleeMismatch(
             f"this is {own}, and the caller is no node, or runs a version before {OLDEST_VERSION}: {FULL_STOP}"
         )
     try:
         message = raft_pb2.Addressee.FromString(header)
     except DecodeError:
-        return AddresseeMismatch(f"this is {own}, and it cannot read whom the call is for")
-    named = NodeAddressee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
+        return CalleeMismatch(f"this is {own}, and it cannot read whom the call is for")
+    named = Callee(message.cluster_id, message.cluster_uuid, message.node_id, frozenset(message.journal_ids))
     return _mismatch(own, named, method)
 
 
-def _mismatch(own: NodeAddressee, named: NodeAddressee, method: str) -> AddresseeMismatch | None:
+def _mismatch(own: Callee, named: Callee, method: str) -> CalleeMismatch | None:
     if (named.cluster_id, named.node_id) != (own.cluster_id, own.node_id):
-        return AddresseeMismatch(f"this is {own}, but the call is for {named}")
+        return CalleeMismatch(f"this is {own}, but the call is for {named}")
     if _is_namesake(own, named, method):
-        return AddresseeMismatch(f"this is {own}, but the call is for {named}, another cluster of the same name")
+        return CalleeMismatch(f"this is {own}, but the call is for {named}, another cluster of the same name")
     if named.cluster_uuid != own.cluster_uuid and not _is_catching_up(named, method):
-        return AddresseeMismatch(
+        return CalleeMismatch(
             f"this is {own}, and it or the caller does not know the cluster's UUID yet", is_stranger=False
         )
     return None
 
 
-def _is_namesake(own: NodeAddressee, named: NodeAddressee, method: str) -> bool:
+def _is_namesake(own: Callee, named: Callee, method: str) -> bool:
     """Detect another cluster of the same name. Raft streams compare journal ids in their own two-way handshake."""
     if is_late(own.cluster_uuid) and named.cluster_uuid == UPGRADED and method != CONSENSUS_PATH:
         # Every older cluster begins as UPGRADED, so only a journal id in common shows that the caller is of this one.
@@ -127,7 +128,7 @@ def _is_namesake(own: NodeAddressee, named: NodeAddressee, method: str) -> bool:
     return not may_be_same(named.cluster_uuid, own.cluster_uuid)
 
 
-def _is_catching_up(named: NodeAddressee, method: str) -> bool:
+def _is_catching_up(named: Callee, method: str) -> bool:
     """Return whether a call is needed to learn the cluster's UUID, and so is allowed although the UUIDs differ.
 
     A caller that knows the UUID may not use a controller that lacks it: that one is deposed, or of another cluster.
@@ -135,9 +136,9 @@ def _is_catching_up(named: NodeAddressee, method: str) -> bool:
     return method == CONSENSUS_PATH or (method in CATCHING_UP_PATHS and not is_complete(named.cluster_uuid))
 
 
-def wrong_addressee(text: str) -> PenstockError:
+def wrong_callee(text: str) -> PenstockError:
     """Return the error of a call that has reached the wrong node. Callers take it as "no effect, try again"."""
-    return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: "true"})
+    return PenstockError(Reason.NOT_SERVING, text, {WRONG_CALLEE: "true"})
 
 
 def _is_unserved(code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> bool:
@@ -146,9 +147,9 @@ def _is_unserved(code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> b
 
 
 def _is_refused(trailing: grpc.aio.Metadata | None) -> bool:
-    """Return whether a call has ended with the error of `wrong_addressee`."""
+    """Return whether a call has ended with the error of `wrong_callee`."""
     details = dict(iter(trailing or ())).get(DETAILS_KEY)
-    return isinstance(details, bytes) and WRONG_ADDRESSEE in from_status(Status.FromString(details)).metadata
+    return isinstance(details, bytes) and WRONG_CALLEE in from_status(Status.FromString(details)).metadata
 
 
 class _ErrorReportingUnaryCall:
@@ -170,16 +171,16 @@ class _ErrorReportingUnaryCall:
 
 
 class IdentityCheckedPeerChannel:
-    """A gRPC channel whose calls name the current `addressee`. It has the part of grpc.aio.Channel that nodes use.
+    """A gRPC channel whose calls name the current `callee`. It has the part of grpc.aio.Channel that nodes use.
 
     A server that does not serve a path with PATH_PREFIX is the wrong server, not a node that lacks a method.
     """
 
-    def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> None:
+    def __init__(self, channel: grpc.aio.Channel, callee: Callable[[], Callee]) -> None:
         self.has_met_stranger = False
         """Whether the channel leads to the wrong node. gRPC resolves the name again only if it cannot connect."""
         self._channel = channel
-        self._addressee = addressee
+        self._callee = callee
         self._streams: dict[Any, None] = {}  # the open streaming calls, as an ordered set
         self.get_state = channel.get_state
         self.wait_for_state_change = channel.wait_for_state_change
@@ -187,13 +188,13 @@ class IdentityCheckedPeerChannel:
 
     def _method(self, kind: str, method: str, *codec: Any, **named_codec: Any) -> Callable[..., Any]:
         def call(*request: Any, metadata: Iterable[tuple[str, Any]] | None = None, **options: Any) -> Any:
-            addressee = self._addressee()
-            invoke = getattr(self._channel, kind)(path_for(addressee, method), *codec, **named_codec)
-            grpc_call = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
+            callee = self._callee()
+            invoke = getattr(self._channel, kind)(path_for(callee, method), *codec, **named_codec)
+            grpc_call = invoke(*request, metadata=(*metadata_for(callee), *(metadata or ())), **options)
             if kind == "unary_unary":
-                return _ErrorReportingUnaryCall(grpc_call, partial(self._on_error, addressee))
+                return _ErrorReportingUnaryCall(grpc_call, partial(self._on_error, callee))
             self._streams[grpc_call] = None
-            grpc_call.add_done_callback(partial(self._on_stream_end, addressee))
+            grpc_call.add_done_callback(partial(self._on_stream_end, callee))
             return grpc_call
 
         return call
@@ -202,21 +203,21 @@ class IdentityCheckedPeerChannel:
     unary_stream = partialmethod(_method, "unary_stream")
     stream_stream = partialmethod(_method, "stream_stream")
 
-    def _on_error(self, addressee: NodeAddressee, error: grpc.aio.AioRpcError) -> None:
-        self._note_end(addressee, error.code(), error.trailing_metadata())
-        if is_complete(addressee.cluster_uuid) and _is_unserved(error.code(), error.trailing_metadata()):
-            text = f"another program has the address of {addressee}"
-            details = grpc.aio.Metadata((DETAILS_KEY, to_status(wrong_addressee(text)).SerializeToString()))
+    def _on_error(self, callee: Callee, error: grpc.aio.AioRpcError) -> None:
+        self._note_end(callee, error.code(), error.trailing_metadata())
+        if is_complete(callee.cluster_uuid) and _is_unserved(error.code(), error.trailing_metadata()):
+            text = f"another program has the address of {callee}"
+            details = grpc.aio.Metadata((DETAILS_KEY, to_status(wrong_callee(text)).SerializeToString()))
             raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), details, text) from error
 
-    def _on_stream_end(self, addressee: NodeAddressee, stream: Any) -> None:
+    def _on_stream_end(self, callee: Callee, stream: Any) -> None:
         """Read the status at once: a write that fails would replace it."""
         self._streams.pop(stream, None)
         if (failure := failure_of(stream)) is not None:
-            self._note_end(addressee, failure.code(), failure.trailing_metadata())
+            self._note_end(callee, failure.code(), failure.trailing_metadata())
 
-    def _note_end(self, addressee: NodeAddressee, code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> None:
-        if _is_refused(trailing) or (is_complete(addressee.cluster_uuid) and _is_unserved(code, trailing)):
+    def _note_end(self, callee: Callee, code: grpc.StatusCode, trailing: grpc.aio.Metadata | None) -> None:
+        if _is_refused(trailing) or (is_complete(callee.cluster_uuid) and _is_unserved(code, trailing)):
             self.has_met_stranger = True
 
     async def close(self, grace: float | None = None) -> None:
@@ -235,6 +236,6 @@ class IdentityCheckedPeerChannel:
         await self.close()
 
 
-def addressed(channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> grpc.aio.Channel:
+def addressed(channel: grpc.aio.Channel, callee: Callable[[], Callee]) -> grpc.aio.Channel:
     """Return an IdentityCheckedPeerChannel, cast to the type that stubs take. Closing it closes `channel`."""
-    return cast("grpc.aio.Channel", IdentityCheckedPeerChannel(channel, addressee))
+    return cast("grpc.aio.Channel", IdentityCheckedPeerChannel(channel, callee))

@@ -1,6 +1,6 @@
 """Refuses gRPC calls that are meant for another node or cluster, before any handler sees them.
 
-A caller names the intended node and cluster (the "addressee") in the call's metadata. An address alone may lead to the
+A caller names the intended node and cluster (the "callee") in the call's metadata. An address alone may lead to the
 wrong node. The client listener and the peer listener each have an interceptor for the check.
 
 A cluster has an id (its name) and a random UUID. In place of the UUID there may be UNKNOWN (not known yet) or ASKING
@@ -18,10 +18,10 @@ from penstock.node.guard.access.call_rules import RULES
 from penstock.node.network.handlers import guarded
 from penstock.node.network.origins import host_of
 from penstock.node.process.log_output import RateLimitedLogger
-from penstock.node.services.rpc.addressee_forwarding import forwarded_to
+from penstock.node.services.rpc.callee_forwarding import forwarded_to
 from penstock.node.services.rpc.interceptors import Continuation, RpcHandlerCallDetails
 from penstock.node.services.rpc.status import Context
-from penstock.protocol.addressee import (
+from penstock.protocol.callee import (
     ASKING,
     CLUSTER_ID_KEY,
     CLUSTER_UUID_KEY,
@@ -30,12 +30,12 @@ from penstock.protocol.addressee import (
     OTHER_NODE,
     SHOWN_CHARACTERS,
     SUCCESSOR,
-    WRONG_ADDRESSEE,
+    WRONG_CALLEE,
     other_cluster,
 )
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.addressee import PATH_PREFIX, NodeAddressee, method_of, refusal, wrong_addressee
+from penstock.raft.callee import PATH_PREFIX, Callee, method_of, refusal, wrong_callee
 from penstock.raft.cluster_uuid import UNKNOWN, is_complete, succeeds
 
 if TYPE_CHECKING:
@@ -47,10 +47,10 @@ PEER_SILENT_S = 60.0
 """The pause between two log lines about calls for another node, since all nodes keep probing a wrong address."""
 
 
-class PeerTargetCheckInterceptor(grpc.aio.ServerInterceptor):
+class PeerCalleeCheckInterceptor(grpc.aio.ServerInterceptor):
     """The peer listener's interceptor: refuses calls that name another node or cluster than `own` returns."""
 
-    def __init__(self, own: Callable[[], NodeAddressee]) -> None:
+    def __init__(self, own: Callable[[], Callee]) -> None:
         self._own = own
         self._complaints = RateLimitedLogger(_log, PEER_SILENT_S)
 
@@ -67,7 +67,7 @@ class PeerTargetCheckInterceptor(grpc.aio.ServerInterceptor):
             return
         if refused.is_stranger:  # else one of the two only has yet to learn the UUID
             self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.text}")
-        raise wrong_addressee(refused.text)
+        raise wrong_callee(refused.text)
 
 
 class _PathPrefixRpcHandler(grpc.GenericRpcHandler):
@@ -101,7 +101,7 @@ def at_both_paths(server: grpc.aio.Server) -> grpc.aio.Server:
     return cast("grpc.aio.Server", _DualPathServiceRegistrar(server))
 
 
-def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockError | None:
+def client_refusal(own: Callee, named: Mapping[str, Any]) -> PenstockError | None:
     """Return why the node `own` must refuse a call with this metadata, or None if it is for this node or any."""
     own_id = own.cluster_id.encode()
     cluster_id, cluster_uuid = named.get(CLUSTER_ID_KEY, own_id), named.get(CLUSTER_UUID_KEY, ASKING)
@@ -111,24 +111,24 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
         # If this cluster is a forced recovery of the caller's, tell the caller the new UUID.
         successor = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
-        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER, **successor})
+        return PenstockError(Reason.NOT_SERVING, text, {WRONG_CALLEE: OTHER_CLUSTER, **successor})
     node_id = named.get(NODE_ID_KEY)
     if node_id is not None and node_id != str(own.node_id):
         text = f"this is node {own.node_id}, but the call is for node {node_id[:SHOWN_CHARACTERS]}"
-        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_NODE})
+        return PenstockError(Reason.NOT_SERVING, text, {WRONG_CALLEE: OTHER_NODE})
     if cluster_uuid and not is_complete(own.cluster_uuid):  # a stream would stay open, whichever cluster this is
         return PenstockError(Reason.NOT_SERVING, "this node is starting, and does not know its cluster's UUID yet")
     return None
 
 
-class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
+class ClientCalleeCheckInterceptor(grpc.aio.ServerInterceptor):
     """The client listener's interceptor: refuses a new call that names another node or cluster than `own` returns.
 
-    Calls that name no target are served. This runs before access control: another cluster does not know the caller, and
+    Calls that name no callee are served. This runs before access control: another cluster does not know the caller, and
     UNAUTHENTICATED would make the caller give up.
     """
 
-    def __init__(self, own: Callable[[], NodeAddressee]) -> None:
+    def __init__(self, own: Callable[[], Callee]) -> None:
         self._own = own
         self._complaints = RateLimitedLogger(_log)
 
@@ -144,13 +144,13 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
         return guarded(handler, partial(self._check, method, tells=tells))
 
     async def _check(self, method: str, context: Context, *, tells: bool) -> None:
-        """Check a call's target. With `tells`, a successful call's trailers name the cluster if the caller asks."""
+        """Check a call's callee. With `tells`, a successful call's trailers name the cluster if the caller asks."""
         own, call_metadata = self._own(), dict(iter(context.invocation_metadata() or ()))
         if forwarded_to(method, call_metadata) is not None:  # this node only passes the call on
             del call_metadata[NODE_ID_KEY]
         refused = client_refusal(own, call_metadata)
         if refused is not None:
-            if WRONG_ADDRESSEE in refused.metadata:
+            if WRONG_CALLEE in refused.metadata:
                 self._complaints.say(f"refused a call from {host_of(context.peer())}: {refused.message}")
             raise refused
         if tells and call_metadata.get(CLUSTER_UUID_KEY) == ASKING:

@@ -24,7 +24,7 @@ from penstock.client.errors import UnavailableError
 from penstock.client.network.advertised import NodeAddressOf, as_advertised
 from penstock.client.network.channels import ClientChannel
 from penstock.client.network.failures import error_of_call, within
-from penstock.protocol.addressee import (
+from penstock.protocol.callee import (
     ASKING,
     CLUSTER_ID_KEY,
     CLUSTER_UUID_KEY,
@@ -34,7 +34,7 @@ from penstock.protocol.addressee import (
     OTHER_NODE,
     SUCCESSOR,
     WENT_BACK,
-    WRONG_ADDRESSEE,
+    WRONG_CALLEE,
     other_cluster,
 )
 from penstock.protocol.calls import status_of
@@ -78,9 +78,9 @@ class ClusterGoneError(UnavailableError):
     """The client has started afresh. A call that was begun for the former cluster is not sent to the next one."""
 
 
-def is_wrong_addressee(error: PenstockError) -> bool:
+def is_wrong_callee(error: PenstockError) -> bool:
     """Whether a call has reached another node or cluster than it was meant for. It then had no effect."""
-    return error.metadata.get(WRONG_ADDRESSEE) in {OTHER_CLUSTER, OTHER_NODE}
+    return error.metadata.get(WRONG_CALLEE) in {OTHER_CLUSTER, OTHER_NODE}
 
 
 def for_node(node_id: int, rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -277,7 +277,7 @@ class ClusterBoundChannel:
         cluster = self._cluster
         if not cluster.learn(cluster_id, cluster_uuid):
             text = other_cluster(cluster.cluster_id, cluster.cluster_uuid)
-            error = UnavailableError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER})
+            error = UnavailableError(Reason.NOT_SERVING, text, {WRONG_CALLEE: OTHER_CLUSTER})
             self._note(error)
             raise error
 
@@ -342,12 +342,12 @@ class ClusterBoundChannel:
 
     def _note(self, error: PenstockError) -> None:
         """Record what a node's error reveals: a wrong node, another cluster, or a successor of the cluster."""
-        self.is_misled = self.is_misled or is_wrong_addressee(error)
-        if error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
+        self.is_misled = self.is_misled or is_wrong_callee(error)
+        if error.metadata.get(WRONG_CALLEE) == OTHER_NODE:
             self.wrong_node = error.message
         if SUCCESSOR in error.metadata:
             self._cluster.follow(error.metadata[SUCCESSOR])
-        if error.metadata.get(WRONG_ADDRESSEE) == OTHER_CLUSTER:
+        if error.metadata.get(WRONG_CALLEE) == OTHER_CLUSTER:
             self._cluster.is_not_at(self._address, asyncio.get_running_loop().time())
         else:
             self._cluster.has_answered()

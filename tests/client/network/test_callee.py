@@ -7,15 +7,15 @@ import grpc
 import pytest
 
 from penstock.client.errors import RequestTimeoutError
-from penstock.client.network.addressee import FOR_ONE_NODE, GONE_AFTER_S, ClusterIdentityGuard
+from penstock.client.network.callee import FOR_ONE_NODE, GONE_AFTER_S, ClusterIdentityGuard
 from penstock.client.network.catalog import MetadataCatalog
 from penstock.client.network.connection import BrokerConnectionPool
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
 from penstock.node.guard.access.call_rules import RULES
-from penstock.node.services.rpc.addressee_check import client_refusal
-from penstock.protocol.addressee import SUCCESSOR
-from penstock.raft.addressee import NodeAddressee
+from penstock.node.services.rpc.callee_check import client_refusal
+from penstock.protocol.callee import SUCCESSOR
+from penstock.raft.callee import Callee
 from penstock.raft.cluster_uuid import successor_of
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.client.reference_server import Cluster
@@ -34,11 +34,11 @@ def test_a_node_is_named_only_if_the_address_is_its_alone() -> None:
     brokers = [pb.Broker(node_id=node_id, host=host, port=1, fenced=fenced) for node_id, host, fenced in nodes]
     catalog = MetadataCatalog()
     catalog.learn(pb.ClusterMetadata(brokers=brokers), ())
-    assert [catalog.addressee_at(f"{host}:1") for host in ("a", "b", "shared", "other")] == [2, 3, None, None]
+    assert [catalog.callee_at(f"{host}:1") for host in ("a", "b", "shared", "other")] == [2, 3, None, None]
 
 
 def refused_by(cluster: ClusterIdentityGuard, *nodes_know: str) -> list[bool]:
-    return [client_refusal(NodeAddressee("c", uuid, 1), dict(cluster.named)) is not None for uuid in nodes_know]
+    return [client_refusal(Callee("c", uuid, 1), dict(cluster.named)) is not None for uuid in nodes_know]
 
 
 @pytest.mark.parametrize("uuid", ["x", "upgraded:x"])
@@ -54,7 +54,7 @@ def test_a_client_hears_once_that_its_cluster_was_recovered(may_start_afresh: bo
     cluster.learn("c", former)
     cluster.may_start_afresh = may_start_afresh
     cluster.on_gone.append(told.append)
-    refusal = client_refusal(NodeAddressee("c", recovered, 1), dict(cluster.named))
+    refusal = client_refusal(Callee("c", recovered, 1), dict(cluster.named))
     assert refusal is not None
     for _ in range(2):
         cluster.follow(refusal.metadata[SUCCESSOR])

@@ -23,7 +23,7 @@ from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.rpc.interceptors import Continuation
 from penstock.node.services.rpc.status import Context
-from penstock.protocol.addressee import FORWARD_KEY, NODE_ID_KEY
+from penstock.protocol.callee import FORWARD_KEY, NODE_ID_KEY
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 Behavior = Callable[[Any, Context], Awaitable[Message]]
 
 SERVICE = "penstock.internal.v1.AddresseeService"
+"""The wire's names say "addressee" for the callee."""
 FORWARDED = {
     "/penstock.v1.ClusterService/CheckStore": "",
     "/penstock.v1.ClusterService/CompactStore": "",
@@ -55,7 +56,7 @@ def forwarded_to(method: str, named: Mapping[str, Any]) -> str | None:
     return named.get(NODE_ID_KEY) if method in FORWARDED and FORWARD_KEY in named else None
 
 
-class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
+class CalleeForwardingInterceptor(grpc.aio.ServerInterceptor):
     """The innermost interceptor of the client listener: it passes on the calls that ask for that."""
 
     def __init__(
@@ -77,12 +78,12 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
         return changed(handler, lambda behavior: partial(self._serve, method, behavior))
 
     async def _serve(self, method: str, behavior: Behavior, request: Message, context: Context) -> Message:
-        target_id = forwarded_to(method, dict(iter(context.invocation_metadata() or ())))
-        if target_id is None or target_id == str(self._node_id):
+        callee_id = forwarded_to(method, dict(iter(context.invocation_metadata() or ())))
+        if callee_id is None or callee_id == str(self._node_id):
             return await behavior(request, context)
-        node_id = next((known for known in self._locator.image.nodes if str(known) == target_id), None)
+        node_id = next((known for known in self._locator.image.nodes if str(known) == callee_id), None)
         if node_id is None:
-            raise PenstockError(Reason.NOT_SERVING, f"node {self._node_id} knows no node {target_id[:20]!r}")
+            raise PenstockError(Reason.NOT_SERVING, f"node {self._node_id} knows no node {callee_id[:20]!r}")
         node = self._locator.image.nodes[node_id]
         if node.fenced and not self._runs(node_id):
             raise PenstockError(Reason.NOT_SERVING, f"node {node_id} is down")
@@ -106,7 +107,7 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
         )
 
     def _check_rights_are_known(self, method: str, request: Message) -> None:
-        """Raise NOT_SERVING unless this node knows enough to authorize the call on behalf of the target node.
+        """Raise NOT_SERVING unless this node knows enough to authorize the call on behalf of the callee.
 
         If this node does not know a topic, the access rules leave the check to the handler. But the other node may know
         the topic.
