@@ -1,0 +1,251 @@
+"""Runs an ordinary test against a simulated cluster, on the virtual clock.
+
+    @simulated(nodes=1, session_timeout_ms=2_000)
+    async def test_something(cluster, caplog):
+        async with Admin(cluster.bootstrap) as admin: ...
+
+The nodes, the clients and the commands are the real code. While the test runs, each client that it makes has the
+world's clock, network and random numbers, and so do `grpc.aio.insecure_channel` and `asyncio.run`. Nothing that needs a
+thread, a process or a socket of its own reaches the cluster. docs/internals/simulation.md says when to use this.
+"""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import logging
+from dataclasses import replace
+from unittest import mock
+
+import grpc
+
+from penstock.client.clock import SystemClock
+from penstock.client.network.dependencies import ClientDependencies
+from penstock.node.settings.config import NodeLimits
+from tests.simulation.cluster import clocks, machine
+from tests.simulation.cluster.plan import Options
+from tests.simulation.cluster.process import LAG_S
+from tests.simulation.cluster.world import World
+from tests.simulation.kernel.loop import SimLoop
+from tests.simulation.kernel.rpc import SimChannel
+from tests.simulation.outcomes.world import OutcomePlatform
+
+HOST = "test"
+"""The host of the test and its clients."""
+LIMITS = {"offsets_topic_partitions": 2, "queues_topic_partitions": 2, "transactions_topic_partitions": 2}
+"""All other limits have the product's defaults."""
+PATIENCE_S = 3_600
+"""The virtual time after which a test counts as hanging."""
+LOG_TAIL_LINES = 40
+NODE_LOGGERS = ("penstock.node", "penstock.raft", "penstock.storage")
+
+
+class _Machine(machine.Machine):
+    """Has the right time, and the limits of the test."""
+
+    platform = OutcomePlatform
+
+    def __init__(self, world, node_id):
+        super().__init__(world, node_id, founding=node_id <= world.options.voters)
+        self.clock_skew = world.time.skew_s[self.host] = -self.clock_offset
+
+    def config(self):
+        return replace(super().config(), limits=self.world.limits)
+
+
+class _World(World):
+    """Has no plan and no invariants: the test says what happens, and what must hold."""
+
+    def __init__(self, nodes, limits):
+        self.limits = NodeLimits(**LIMITS | limits)
+        super().__init__(0, (), options=Options(nodes=nodes, voters=min(nodes, 3), producers=0, consumers=0))
+        for name, looks in vars(self.checks).items():
+            if name.startswith("_on_"):
+                looks.clear()
+
+    def _machine(self, node_id):
+        return _Machine(self, node_id)
+
+
+class SimulatedCluster:
+    """What a test gets in place of a `DevCluster`.
+
+    As there, the methods block: the cluster goes on meanwhile, and the event loop of the caller does not. Other faults
+    are in `world`, such as those of its `network` and of the disks of its `machines`.
+    """
+
+    def __init__(self, nodes, limits):
+        self.world = _World(nodes, limits)
+        self.bootstrap = self.world.bootstrap
+        self.node_ids = tuple(self.world.machines)
+        self.log = []
+        """The lines that the nodes have logged. They do not reach `caplog`."""
+        self._scheduler = self.world.scheduler
+        self._rng = self._scheduler.rng("test")
+
+    # ---- nodes
+
+    def start(self, node_ids=None):
+        """Start those of these nodes (default: all) that do not run."""
+        for one in self._machines(node_ids):
+            self.world.start(one)
+
+    def wait_serving(self, node_ids=None):
+        """Wait until these nodes (default: all) serve."""
+        self._block_until(lambda: all(one.is_serving for one in self._machines(node_ids)), "the nodes serve")
+
+    def kill(self, node_id):
+        """End a node at once. Its disk keeps what was committed."""
+        with _outside_the_loop():
+            self.world.lose(self.world.machines[node_id], silently=False)
+
+    def stop(self, node_ids=None):
+        """Stop these nodes (default: all) in good order, and wait until they have ended."""
+        running = [one for one in self._machines(node_ids) if one.is_up]
+        for one in running:
+            one.process.loop.call_soon(one.broker.stop)
+        self._block_until(lambda: not any(one.is_up for one in running), "the nodes have ended")
+
+    def freeze(self, node_id, seconds):
+        """Let a node stand still for this time from now on, as between SIGSTOP and SIGCONT. Returns at once."""
+        self.world.machines[node_id].process.loop.pause(self._scheduler.now + seconds)
+
+    def _machines(self, node_ids):
+        return [self.world.machines[node_id] for node_id in node_ids or self.node_ids]
+
+    # ---- time
+
+    def time(self):
+        """Stand in for `time.time`. All nodes and clients have this time."""
+        return clocks.EPOCH_S + self._scheduler.now
+
+    def sleep(self, seconds):
+        """Stand in for `time.sleep`."""
+        with _outside_the_loop():
+            self.world.pass_time(seconds)
+
+    def run(self, coroutine):
+        """Stand in for `asyncio.run`. A coroutine may call this too, as it would run a command and wait for its end."""
+        loop = SimLoop(self._scheduler, HOST, lambda: LAG_S * self._rng.random())
+        task = loop.create_task(coroutine)
+        try:
+            self._block_until(task.done, "the test or its command has ended", task)
+            if left := asyncio.all_tasks(loop):
+                for one in sorted(left, key=hash):
+                    one.cancel()
+                self._block_until(lambda: all(one.done() for one in left), "the tasks that were left have ended")
+        finally:
+            with _outside_the_loop():
+                loop.close()
+        result = task.result()
+        _raise_unhandled(loop)
+        return result
+
+    def _block_until(self, holds, what, task=None):
+        if not holds():
+            with _outside_the_loop():
+                self._scheduler.run_until(self._scheduler.now + PATIENCE_S, holds)
+        if not holds():
+            where = "" if task is None else f"\n{asyncio.format_call_graph(task)}"
+            raise AssertionError(f"waited {PATIENCE_S} s in vain until {what}{where}")
+
+    # ---- what is replaced while the test runs
+
+    @contextlib.contextmanager
+    def running(self):
+        """Put the world in place of the machine, and start the nodes."""
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(clocks.in_place(self.world.time, self._scheduler))
+            for owner, name, stand_in in self._stand_ins():
+                stack.enter_context(mock.patch.object(owner, name, stand_in))
+            stack.callback(self.world._close)
+            try:
+                self.start()
+                self.wait_serving()
+                yield self
+                for one in self.world.machines.values():
+                    if one.is_up:
+                        _raise_unhandled(one.process.loop)
+            except BaseException as error:
+                error.add_note("\n".join(["the last lines of the nodes' logs:", *self.log[-LOG_TAIL_LINES:]]))
+                raise
+
+    def _stand_ins(self):
+        handle = logging.Logger.handle
+
+        def handle_apart(logger, record):
+            host = _running_host()
+            if host == HOST or (host is None and not record.name.startswith(NODE_LOGGERS)):
+                handle(logger, record)
+            else:
+                self.log.append(f"{self._scheduler.now:.3f} {host} {logging.Formatter().format(record)}")
+
+        dependencies = functools.partialmethod(
+            ClientDependencies.__init__,
+            rng=self._rng,
+            dial=lambda address, _credentials, options: self._channel(address, options),
+            unique=lambda: f"{self._rng.getrandbits(128):032x}",
+            uses_tls=_uses_no_tls,
+            watchdog=None,
+            watches_exit=False,
+        )
+        return [
+            (ClientDependencies, "__init__", dependencies),
+            (SystemClock, "monotonic_ms", lambda _: int(self._scheduler.now * 1000)),
+            (SystemClock, "wall_ms", lambda _: int(self.time() * 1000)),
+            (grpc.aio, "insecure_channel", self._channel),
+            (asyncio, "run", self.run),
+            (logging.Logger, "handle", handle_apart),
+            # Other worlds turn some batches into Kafka's, and repeat calls of the controller.
+            (machine, "take_from_kafka_too", lambda _: None),
+            (machine, "has_late_calls", lambda _: False),
+        ]
+
+    def _channel(self, target, options=()):
+        return SimChannel(self.world.network, _running_host(), target, options)
+
+
+def simulated(nodes=3, **limits):
+    """Decorate a test, `async` or not. Its first parameter gets a new `SimulatedCluster`; the others are pytest's."""
+
+    def decorate(test):
+        @functools.wraps(test)
+        def run(*arguments, **named):
+            with SimulatedCluster(nodes, limits).running() as cluster:
+                if inspect.iscoroutine(result := test(cluster, *arguments, **named)):
+                    cluster.run(result)
+
+        signature = inspect.signature(test)
+        run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
+        return run
+
+    return decorate
+
+
+@contextlib.contextmanager
+def _outside_the_loop():
+    """Let the loops of other processes run, although a task of this one is under way."""
+    loop = asyncio._get_running_loop()
+    task = None if loop is None else asyncio.current_task(loop)
+    if task is not None:
+        asyncio._leave_task(loop, task)
+    asyncio._set_running_loop(None)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(loop)
+        if task is not None:
+            asyncio._enter_task(loop, task)
+
+
+def _running_host():
+    return getattr(asyncio._get_running_loop(), "name", None)
+
+
+def _raise_unhandled(loop):
+    for context in loop.errors:
+        raise AssertionError(f"the loop of {loop.name} was told: {context['message']}") from context.get("exception")
+
+
+async def _uses_no_tls(_):
+    return False
