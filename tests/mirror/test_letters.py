@@ -55,7 +55,7 @@ def reachable(jobs, notes, letters):
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
     for module in ("mirror.queues", "backup.plans.queue_plan"):
-        monkeypatch.setattr(f"penstock.client.{module}.PAGE_JOBS", 2)
+        monkeypatch.setattr(f"penstock.{module}.PAGE_JOBS", 2)
 
 
 def test_rule_80_a_letter_is_retired_only_together_with_the_job_that_it_has_opened():

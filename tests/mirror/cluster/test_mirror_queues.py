@@ -157,7 +157,7 @@ async def test_a_queue_of_the_same_name_that_reads_another_copy_keeps_its_settin
 
 async def test_a_promotion_copies_open_jobs_beyond_the_first_page(sites, queues, monkeypatch):
     for module in ("mirror.queues", "backup.plans.queue_plan"):
-        monkeypatch.setattr(f"penstock.client.{module}.PAGE_JOBS", 2)
+        monkeypatch.setattr(f"penstock.{module}.PAGE_JOBS", 2)
     there, here = queues
     await sites.write(9)
     await there.settle((await there.take_exactly(8, lease=HOUR))[5:])
