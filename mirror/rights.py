@@ -108,11 +108,11 @@ class RightsComparison:
         granted = (self._source.granted(user, host) for host in self._source.hosts_of(user))
         return any(rights[one] & self._compared[one] & wanted for rights in granted for one in _ALL)
 
-    def lacked(self, user: str, *, is_admitted: bool = True) -> LackedRight | None:
+    def lacked(self, user: str, *, has_joined: bool = True) -> LackedRight | None:
         """Return one right that the user would lack here, or None. If it is not admitted here, it has none."""
         for host in sorted(self._source.hosts_of(user) | self._here.hosts_of(user)):
             there = self._source.granted(user, host)
-            here = self._here.granted(user, host) if is_admitted else dict.fromkeys(_ALL, 0)
+            here = self._here.granted(user, host) if has_joined else dict.fromkeys(_ALL, 0)
             for operation in _ALL:
                 if lacking := there[operation] & self._compared[operation] & ~here[operation]:
                     index = lacking.bit_length() - 1

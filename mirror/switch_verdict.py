@@ -72,8 +72,8 @@ class SwitchJudge:
         """Compare the rights and logins of one user, in both directions."""
         there, here = self._source.users.get(user), self._here.users.get(user)
         is_concerned = user in self._of_source and self._rights.is_concerned(user)
-        is_admitted = user != ANONYMOUS or not self._here.requires_login
-        right = self._rights.lacked(user, is_admitted=is_admitted) if is_concerned else None
+        has_joined = user != ANONYMOUS or not self._here.requires_login
+        right = self._rights.lacked(user, has_joined=has_joined) if is_concerned else None
         login = self._lacked_login(there, here) if there and is_concerned else ""
         revoked = self._revoked_copy(there or UserDescription(user, False, (), (), ()), here) if here else ""  # noqa: FBT003
         doubt = self._password_doubt(there, here) if there and here and is_concerned else None

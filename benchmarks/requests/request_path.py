@@ -37,8 +37,8 @@ from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.publish import PublishHandler
-from penstock.node.services.records.publish_admission import PublishAdmissions
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD
+from penstock.node.services.records.publish_fast_path import PublishFastPath
 from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
@@ -142,22 +142,22 @@ class Caller:
 
     deadline_s = math.inf
 
-    def __init__(self, admissions: PublishAdmissions, turn: list[Any], request: pb.PublishRequest) -> None:
+    def __init__(self, fast_path: PublishFastPath, turn: list[Any], request: pb.PublishRequest) -> None:
         """`turn` has the calls that have arrived at the node in this turn of the event loop."""
         self.message, self._turn = request.SerializeToString(), turn
-        self.admission: Any = None
+        self.authorization: Any = None
         self.on_leave: Callable[[], None] | None = None
         self._loop = asyncio.get_running_loop()
         self._answer: asyncio.Future[bytes]
-        admissions.admit(request, self)
+        fast_path.authorize_further(request, self)
 
     def trailing_metadata(self) -> tuple[()]:
         """Return no trailers: no quota has delayed the call."""
         return ()
 
-    def admit_more(self, admission: Any) -> None:
-        """Keep the admission, for as long as the benchmark takes."""
-        self.admission, admission.until_s = admission, math.inf
+    def cache_authorization(self, authorization: Any) -> None:
+        """Keep the authorization, for as long as the benchmark takes."""
+        self.authorization, authorization.until_s = authorization, math.inf
 
     def send(self) -> asyncio.Future[bytes]:
         """Return the future of the response."""
@@ -170,7 +170,7 @@ class Caller:
     def _pass_on(self) -> None:
         calls = self._turn.copy()
         self._turn.clear()
-        self.admission.take(calls)
+        self.authorization.take(calls)
 
     def respond(self, message: bytes) -> None:
         """Receive the node's response."""
@@ -187,12 +187,12 @@ def by_publish(logs: Logs, senders: int) -> list[Send]:
     """Return senders that call Publish, spread evenly over the nodes."""
     channels: dict[int, Any] = {}
     forwarder, limits = Forwarder(channels.get, lambda _: None, lambda: False), NodeLimits()
-    nodes: list[tuple[PublishAdmissions, list[Any]]] = []
+    nodes: list[tuple[PublishFastPath, list[Any]]] = []
     for node_id in NODES:
         locator = logs.locator(node_id)
         publisher = PublishHandler(node_id, locator, forwarder, limits)
         channels[node_id] = Channel(ForwardedBatchHandler(locator, publisher, limits))
-        nodes.append((PublishAdmissions(publisher, locator, QuotaManager(dict), None, limits.request_objects), []))
+        nodes.append((PublishFastPath(publisher, locator, QuotaManager(dict), None, limits.request_objects), []))
     request = pb.PublishRequest(topic=logs.view.image.topics[TOPIC].name, records=[pb.PublishRecord(value=VALUE)])
     return [Caller(*nodes[number % len(nodes)], request).send for number in range(senders)]
 

@@ -37,7 +37,7 @@ class ConsoleAuthenticator:
         return rest.partition(";")[0] if found else ""
 
     async def identify(
-        self, session_id: str, shown: CallerCredentials, call: str, *, admits_everybody: bool
+        self, session_id: str, shown: CallerCredentials, call: str, *, allows_everybody: bool
     ) -> CallerIdentity:
         """Identify the caller. Raises UNAUTHENTICATED."""
         if self._guard is None:
@@ -45,7 +45,7 @@ class ConsoleAuthenticator:
         identity = self._sessions.find(session_id, self._wall_ms()) if session_id else None
         if identity is not None:
             return identity
-        return await self._guard.identify(shown, call, admits_everybody=admits_everybody)
+        return await self._guard.identify(shown, call, allows_everybody=allows_everybody)
 
     async def login(self, user: str, secret: str, host: str) -> tuple[CallerIdentity, str]:
         """Begin a session. Return the user's identity and the session id. Raises UNAUTHENTICATED."""
@@ -55,7 +55,7 @@ class ConsoleAuthenticator:
             raise PenstockError(Reason.UNAUTHENTICATED, "a user and a password are needed, or a token")
         basic = base64.b64encode(f"{user}:{secret}".encode()).decode()
         authorization = f"Basic {basic}" if user else f"Bearer {secret}"
-        identity = await self._guard.identify(CallerCredentials(host, authorization), "Login", admits_everybody=True)
+        identity = await self._guard.identify(CallerCredentials(host, authorization), "Login", allows_everybody=True)
         if not identity.is_known:  # if ACLs are not enforced, a failed login returns the anonymous user
             raise PenstockError(Reason.UNAUTHENTICATED, "the user or the password is wrong")
         session_id = secrets.token_urlsafe(32)

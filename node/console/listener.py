@@ -206,7 +206,7 @@ class ConsoleConnection(HttpBodyConnection):
         authenticator = self._shared.authenticator
         session_id, credentials = authenticator.session_of(headers), CallerCredentials(self.host, "", self._subject)
         identity = await authenticator.identify(
-            session_id, credentials, name, admits_everybody=RULES[name].for_everybody
+            session_id, credentials, name, allows_everybody=RULES[name].for_everybody
         )
         if identity.is_known or not RULES[name].for_everybody:
             await self._admit()  # the connection now counts towards MAX_CONNECTIONS

@@ -7,7 +7,7 @@ class StaleConnectionFence:
     def __init__(self) -> None:
         self._newest_id = 0
 
-    def admits(self, connection_id: int) -> bool:
+    def accepts(self, connection_id: int) -> bool:
         """Note a request's connection. Return False if the member has a newer one, which makes the request void."""
         if connection_id < self._newest_id:
             return False

@@ -22,7 +22,7 @@ from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc.memory import LEAST_REQUEST_BYTES, CallMemory
-from penstock.node.network.loop_grpc.server import Admission, LoopServer
+from penstock.node.network.loop_grpc.server import LoopServer, SharedLimits
 from penstock.node.parts.context import NodeContext
 from penstock.node.parts.figures import FiguresService
 from penstock.node.parts.store_compaction import StoreCompactionHandler
@@ -114,9 +114,11 @@ class GrpcServers:
             return
         memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), limits.response_node_bytes)
         is_open = not parts.access.authorizer.enforces  # then each connection counts as authenticated
-        self.client.admit_by(Admission(node.budget, lambda _: is_open, memory, MAX_CALLS + 2 * limits.subscribers))
+        self.client.share_limits(
+            SharedLimits(node.budget, lambda _: is_open, memory, MAX_CALLS + 2 * limits.subscribers)
+        )
         peer_budget = NodeBudget()  # other nodes never wait behind clients
-        self.peer.admit_by(Admission(peer_budget, partial(is_node, node.config.peer_tls)))
+        self.peer.share_limits(SharedLimits(peer_budget, partial(is_node, node.config.peer_tls)))
 
     def _new_cluster_service(self, reader: MetadataReader) -> ClusterService:
         node, parts, node_id = self._node, self._parts, self._node.config.node_id

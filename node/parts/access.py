@@ -106,7 +106,7 @@ class AccessControlSubsystem(Subsystem):
         self.copies = AccessCopyService(view, self.changes, self.authorizer, self.audit)
 
     @property
-    def admits_in_lists(self) -> bool:
+    def allows_fast_path(self) -> bool:
         """Whether calls may skip the interceptors (ADR 37). Not while each call that would be denied must be logged."""
         return self.authorizer.enforces or not self.is_on
 

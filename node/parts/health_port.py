@@ -43,7 +43,7 @@ def page_listener(
     # `must_show` means that clients must present a certificate. `certified` has the paths that require one.
     protected = [path for path in pages if not path.startswith(HEALTH)]
     certified = protected if tls is not None and tls.must_show else []
-    tls_for_all = None if tls is None else tls.admitting_all()
+    tls_for_all = None if tls is None else tls.accepting_all()
     connection = HttpPageConnection if site is None else partial(_NamedPageConnection, site)
     connect = partial(connection, pages, certified=certified, guards=guard and dict.fromkeys(protected, guard))
     return HttpListener(connect, address, tls_for_all, HttpLimits(MAX_CONNECTIONS, budget))

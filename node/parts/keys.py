@@ -14,7 +14,7 @@ from penstock.node.requests.keys import confirmation, decisions, leader_reads
 from penstock.node.requests.keys.calls import NodeCaller
 from penstock.node.requests.keys.reader import KeyReader
 from penstock.node.services.records import key_appends
-from penstock.node.services.records.key_admission import KeyReadAdmissions
+from penstock.node.services.records.key_fast_path import KeyReadFastPath
 from penstock.node.services.records.key_repeats import KeyRequestLevel
 from penstock.node.services.records.key_service import KeyService
 
@@ -58,11 +58,11 @@ class KeySubsystem(Subsystem):
             key_appends.METHOD: self._appender.append,
         }
         router = key_appends.KeyAppendRouter(locator, writes, most_bytes)
-        admissions = None
-        if access.admits_in_lists:
+        fast_path = None
+        if access.allows_fast_path:
             most_objects = node.config.limits.request_objects
-            admissions = KeyReadAdmissions(self.reader, locator, records.quotas, access.guard, most_objects)
-        self._service = KeyService(locator, self.reader, router, confirmer.catch_up, admissions)
+            fast_path = KeyReadFastPath(self.reader, locator, records.quotas, access.guard, most_objects)
+        self._service = KeyService(locator, self.reader, router, confirmer.catch_up, fast_path)
 
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""

@@ -20,8 +20,8 @@ from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
 from penstock.node.services.records.producer_service import ProducerService
 from penstock.node.services.records.publish import PublishHandler
-from penstock.node.services.records.publish_admission import PublishAdmissions
 from penstock.node.services.records.publish_delivery import FORWARD_METHOD
+from penstock.node.services.records.publish_fast_path import PublishFastPath
 from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler, LeaderForwardService
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.protocol.count_limits import Count
@@ -56,10 +56,10 @@ class RecordSubsystem(Subsystem):
         view.subscribe(self.publisher.on_image)
         self._forwarded = ForwardedBatchHandler(locator, self.publisher, self._limits)
         self.quotas = QuotaManager(lambda: view.image.quotas)
-        self._admissions = None
-        if access.admits_in_lists:
+        self._fast_path = None
+        if access.allows_fast_path:
             most_objects = self._limits.request_objects
-            self._admissions = PublishAdmissions(self.publisher, locator, self.quotas, access.guard, most_objects)
+            self._fast_path = PublishFastPath(self.publisher, locator, self.quotas, access.guard, most_objects)
         self.consumer = ConsumerService(locator, self._limits, self.quotas)
         self.reads = ForwardingPartitionReader(node_id, locator, self.consumer.converted, cluster.readers_forwarder)
         self.subscriptions = SubscriptionService(
@@ -79,7 +79,7 @@ class RecordSubsystem(Subsystem):
     def producer_service(self) -> ProducerService:
         """Return the service for producers."""
         return ProducerService(
-            self.locator, self.publisher, self.producer_ids, self._limits, self.quotas, self._admissions
+            self.locator, self.publisher, self.producer_ids, self._limits, self.quotas, self._fast_path
         )
 
     def add_services(self, services: ServiceRegistry) -> None:

@@ -18,7 +18,7 @@ from penstock.node.partitions import AppendResult, Partition
 from penstock.node.process.clock import loop_s, monotonic_ms, wait_with_timeout
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.requests.validation import admit_restored
+from penstock.node.requests.validation import validate_restored
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
@@ -93,7 +93,7 @@ class CopiedBatchWriter:
     async def _append_and_trim(self, request: twin.CopiedBatches, deadline_s: float) -> pb.CopiedBatchesResult:
         if no_room := self._no_room(request):
             raise PenstockError(Reason.STORE_FULL, no_room)
-        runs = await self._admit(request, self._writable(request))
+        runs = await self._validate(request, self._writable(request))
         outcomes: asyncio.Queue[AppendResult | PenstockError] = asyncio.Queue()
         deadline_ms = monotonic_ms() + int(1000 * (deadline_s - loop_s()))
         for run in runs:
@@ -107,19 +107,19 @@ class CopiedBatchWriter:
             start = await self._trim(request, deadline_s)
         return pb.CopiedBatchesResult(end_offset=runs[-1][-1].last_offset + 1, log_start_offset=start)
 
-    async def _admit(self, request: twin.CopiedBatches, partition: Partition) -> list[list[LogBatch]]:
+    async def _validate(self, request: twin.CopiedBatches, partition: Partition) -> list[list[LogBatch]]:
         """Check all batches before any is appended, and return them in runs."""
         runs = []
-        for run in runs_of(self._admitted(request, partition)):
+        for run in runs_of(self._validated(request, partition)):
             runs.append(run)
             await self._pace.admit(BATCH_ITEMS * len(run) + sum(len(batch.payload) for batch in run) // ITEM_BYTES)
         return runs
 
     @staticmethod
-    def _admitted(request: twin.CopiedBatches, partition: Partition) -> Iterator[LogBatch]:
+    def _validated(request: twin.CopiedBatches, partition: Partition) -> Iterator[LogBatch]:
         end = request.batches[0].base_offset
         for stored in request.batches:
-            batch = admit_restored(stored)
+            batch = validate_restored(stored)
             if batch.base_offset != end:
                 text = (
                     f"partition {partition.name}: a batch begins at {batch.base_offset}, the one before ends at {end}"

@@ -155,7 +155,7 @@ RECORDS_IN_LOOP = 10_000
 HEADERS_IN_LOOP = 30_000
 """The most records and headers of a Kafka batch that are read on the event loop. Together they take about 15 ms."""
 RECORDS_IN_LOOP_BYTES = 256 * 1024
-"""The size of a compressed Kafka batch up to which `admit_kafka` is quick."""
+"""The size of a compressed Kafka batch up to which `validate_kafka` is quick."""
 UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
 """The same limit for the size after decompression, and for a batch that is not compressed."""
 
@@ -167,7 +167,7 @@ def no_schemas() -> SchemaRegistryImage:
     return EMPTY_REGISTRY
 
 
-def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_schemas) -> BatchHeader:
+def validate_batch(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_schemas) -> BatchHeader:
     """Check a client's batch and return its header. Covers format, CRC, limits, and what clients must not send.
 
     `schemas` returns the schema registry. It is called only if the topic validates schemas.
@@ -185,7 +185,7 @@ def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_s
     return header
 
 
-def admit_kafka(
+def validate_kafka(
     batch: bytes | bytearray | memoryview,
     topic: TopicInfo,
     now_ms: int,
@@ -193,10 +193,10 @@ def admit_kafka(
     *,
     in_loop: bool = False,
 ) -> tuple[BatchHeader, bytes]:
-    """Check a whole Kafka batch of a client as `admit` does, and return its header and the payload to be stored.
+    """Check a client's whole Kafka batch as `validate_batch` does. Return its header and the payload to be stored.
 
     It reads the records, and corrects their offsets and the largest timestamp. That takes long for large batches: call
-    it in a thread, or with `in_loop` if it `is_quick_to_admit`. It raises INVALID_BATCH if the records exceed
+    it in a thread, or with `in_loop` if it `is_quick_to_validate`. It raises INVALID_BATCH if the records exceed
     MAX_RECORDS_SIZE after decompression, MAX_COMPACTED_RECORDS_SIZE if the topic `reads_records`, or with `in_loop` one
     of the loop's limits. The batch must be appended with this `now_ms`, because the payload states it if the topic has
     append times.
@@ -226,15 +226,15 @@ def admit_kafka(
     return _timed(topic, header, payload, largest_ms, now_ms)
 
 
-def is_quick_to_admit(batch: bytes | bytearray | memoryview) -> bool:
-    """Whether `admit_kafka` may be tried on the event loop, with `in_loop`."""
+def is_quick_to_validate(batch: bytes | bytearray | memoryview) -> bool:
+    """Whether `validate_kafka` may be tried on the event loop, with `in_loop`."""
     return len(batch) <= RECORDS_IN_LOOP_BYTES or (len(batch) <= UNPACKED_IN_LOOP_BYTES and not is_compressed(batch))
 
 
-def admit_unread_kafka(
+def validate_unread_kafka(
     batch: bytes | bytearray | memoryview, topic: TopicInfo, now_ms: int, believes: Callable[[int], bool]
 ) -> tuple[BatchHeader, bytes] | None:
-    """Do as `admit_kafka` for a compressed batch, quickly at any size. None: call that instead.
+    """Do as `validate_kafka` for a compressed batch, quickly at any size. None: call that instead.
 
     Decompressing the records takes much longer than storing them, so they are not read. The header is believed if
     `believes` says so for a batch of this size, and it gives no reason for doubt.
@@ -376,7 +376,7 @@ def check_records(
     clock_ms: Callable[[], int],
     schemas: Schemas = no_schemas,
 ) -> None:
-    """Check the records of a Publish as `admit` checks a batch: each timestamp, the keys, and the schemas.
+    """Check the records of a Publish as `validate_batch` checks a batch: each timestamp, the keys, and the schemas.
 
     `clock_ms` is called if a record has a timestamp.
     """
@@ -507,7 +507,7 @@ MAX_SPAN = 2**31
 _TIMES = frozenset({common_pb2.TIMESTAMP_TYPE_CREATE, common_pb2.TIMESTAMP_TYPE_APPEND})
 
 
-def admit_restored(stored: twin.StoredBatch) -> LogBatch:
+def validate_restored(stored: twin.StoredBatch) -> LogBatch:
     """Return a batch as it will be in the log, except for its leader epoch. Raises INVALID_BATCH."""
     try:
         sent = check_payload(stored.kafka_batch or stored.batch)

@@ -12,7 +12,7 @@ from penstock.client import TopicPartition, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.python_clients import Sent, confluent_writes, penstock_writes
-from tests.node.requests.test_admission_kafka import claiming
+from tests.node.requests.test_validation_kafka import claiming
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long

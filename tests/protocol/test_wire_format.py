@@ -10,7 +10,7 @@ from penstock.client.consumer.fetched import FetchedBatch
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.partitions.replication.wire import batches_of
-from penstock.node.requests.validation import admit
+from penstock.node.requests.validation import validate_batch
 from penstock.protocol import payload
 from penstock.protocol.batch import NewRecord, build, header_of, seal, serialized_head
 from penstock.protocol.errors import PenstockError
@@ -44,7 +44,7 @@ REFUSED = PADDED | {
 @pytest.mark.parametrize("name", REFUSED)
 def test_a_leader_refuses(name):
     with pytest.raises(PenstockError) as caught:
-        admit(REFUSED[name], TOPIC, 1_000)
+        validate_batch(REFUSED[name], TOPIC, 1_000)
     assert caught.value.reason is Reason.INVALID_BATCH
 
 
@@ -52,7 +52,7 @@ def test_a_leader_refuses(name):
     "data", [USUAL, USUAL[5:] + USUAL[:5], USUAL + b"\x72\x01x", USUAL + b"\x48\x00", padded(USUAL, 6, 9)]
 )
 def test_a_leader_takes_any_order_unknown_fields_defaults_and_padded_values(data):
-    assert admit(data, TOPIC, 1_000) == header_of(BATCH)
+    assert validate_batch(data, TOPIC, 1_000) == header_of(BATCH)
 
 
 @pytest.mark.parametrize("name", PADDED)

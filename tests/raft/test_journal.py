@@ -111,7 +111,7 @@ def test_a_received_snapshot_keeps_the_tail_only_where_the_log_matches(path: Pat
     journal.close()
 
 
-def test_formatted_to_join_it_may_not_vote_until_admitted(tmp_path: Path) -> None:
+def test_formatted_to_join_it_may_not_vote_until_joined(tmp_path: Path) -> None:
     path = tmp_path / "raft"
     RaftJournal.format(path, "c1", 7, founding=False)
     journal = RaftJournal.open(path)

@@ -40,7 +40,7 @@ def test_an_observer_gets_the_log_and_counts_for_nothing(monkeypatch: Patch) -> 
     assert observer.machine.raftCurrentTerm == leader.machine.raftCurrentTerm
 
 
-def test_an_added_voter_is_admitted_and_needed(monkeypatch: Patch) -> None:
+def test_an_added_voter_has_joined_and_needed(monkeypatch: Patch) -> None:
     bench, leader, observer = single_with_observer(monkeypatch)
     before = bool(observer.machine.may_vote)
     add(leader, 2, observer.journal.identity.journal_id)

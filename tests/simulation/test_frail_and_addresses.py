@@ -24,7 +24,7 @@ def test_a_world_ends_well(worlds: ModuleType, fact: str) -> None:
 
 @pytest.mark.parametrize(
     ("scene", "moves"),
-    [(addresses.run_with_moving_voters, 3), (addresses.run_with_voters_moving_during_an_admission, 2)],
+    [(addresses.run_with_moving_voters, 3), (addresses.run_with_voters_moving_during_a_promotion, 2)],
 )
 def test_a_node_without_a_vote_is_found_after_all_voters_have_moved(
     scene: Callable[[int], addresses.Result], moves: int

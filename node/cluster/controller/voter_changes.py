@@ -48,11 +48,14 @@ class RecordVoterAdded:
         return _note(self.node_id, self.journal_id)
 
 
-AdmissionStep = RemoveVoter | AddVoter | RecordVoterAdded
+PromotionStep = RemoveVoter | AddVoter | RecordVoterAdded
 
 
-def next_admission_step(image: MetadataImage, voters: Mapping[int, bytes]) -> AdmissionStep | None:
-    """Return the next step, or None. `voters`: the journal ids of the voters in the Raft configuration."""
+def next_promotion_step(image: MetadataImage, voters: Mapping[int, bytes]) -> PromotionStep | None:
+    """Return the next step that gives a voter with a new journal its vote, or None. The last one records `AdmitVoter`.
+
+    `voters` has the journal ids of the voters in the Raft configuration.
+    """
     for node_id in sorted(image.nodes):
         node = image.nodes[node_id]
         if node.fenced or not node.voter or node.may_vote:
@@ -104,9 +107,9 @@ def next_change(image: MetadataImage, voters: Mapping[int, bytes], leader: int |
 
     A voter that came back with a new journal comes first, unless the requested change is about that voter.
     """
-    requested, admission = image.voter_change, next_admission_step(image, voters)
-    if admission is not None and (requested is None or requested.node_id != admission.node_id):
-        return admission
+    requested, promotion = image.voter_change, next_promotion_step(image, voters)
+    if promotion is not None and (requested is None or requested.node_id != promotion.node_id):
+        return promotion
     return _overtaken(image, voters) if requested is None else _step(image, requested, voters, leader)
 
 

@@ -40,7 +40,7 @@ class Authorizer:
     """The node's evaluator of ACLs, with a cache of its decisions. Loop thread only.
 
     `administrators` may do everything. If `enforces` is False, denials are only logged. With
-    `requires_login`, no ACL admits a caller without a login.
+    `requires_login`, no ACL allows a caller without a login.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Authorizer:
             self._acls_for(identity), operation, resource_type, names
         )
 
-    def check_admits(self, identity: CallerIdentity) -> None:
+    def check_allows(self, identity: CallerIdentity) -> None:
         """Raise UNAUTHENTICATED if the caller has no login, and such callers may do nothing."""
         self._follow()
         if self.requires_login and identity.is_known and not identity.has_login:

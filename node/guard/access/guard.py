@@ -35,12 +35,12 @@ class AccessGuard:
         self._authorizer = authorizer
         self._audit = audit
 
-    async def identify(self, shown: CallerCredentials, call: str, *, admits_everybody: bool = False) -> CallerIdentity:
+    async def identify(self, shown: CallerCredentials, call: str, *, allows_everybody: bool = False) -> CallerIdentity:
         """Identify the caller. Raises UNAUTHENTICATED, also for an anonymous caller that may do nothing."""
         try:
             identity = await self._authenticator.identify(*shown)
-            if not admits_everybody:
-                self._authorizer.check_admits(identity)
+            if not allows_everybody:
+                self._authorizer.check_allows(identity)
         except PenstockError as error:
             self._audit.unknown(shown.host, call, logged_text(error))
             self._authorizer.check_current()

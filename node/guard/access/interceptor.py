@@ -56,7 +56,7 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
         credentials = CallerCredentials(
             host_of(context.peer()), _authorization(context), self._subject_of(context.auth_context())
         )
-        identity = await self._guard.identify(credentials, name, admits_everybody=rule.for_everybody)
+        identity = await self._guard.identify(credentials, name, allows_everybody=rule.for_everybody)
         if identity.is_known or not rule.for_everybody:
             authenticate(context, identity.user)  # from now on, the connection has the limits of a user's
         PERMISSIONS.set(self._guard.permissions(identity, name))

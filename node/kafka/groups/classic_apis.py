@@ -83,7 +83,7 @@ NO_GENERATION = 0
 """The generation in the JoinGroup response if the coordinator changed during the join. An error is not sent instead,
 because some clients (KafkaJS) forget their member id after one. The group may already contain that id, and then nobody
 would read its partitions for a session timeout. The member's SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS,
-so that it joins again. See also `_before_admission`."""
+so that it joins again. See also `_before_joining`."""
 _GIVEN, _UNASSIGNED = StateKey[str](), StateKey[str]()
 """Keys in a connection's state, for a client that is not a member but still claims partitions. `_GIVEN` holds the
 member id that it was just told. `_UNASSIGNED` holds that id while its next SyncGroup must get an empty assignment."""
@@ -118,7 +118,7 @@ async def join_group(request: JoinGroupRequest, context: RequestContext) -> Join
     is_member = bool(request.member_id)
     if code == ErrorCode.NONE and not is_member:
         request = request._replace(member_id=new_member_id(context.client_id, str(uuid.uuid4())))
-    if code == ErrorCode.NONE and (answer := _before_admission(request, context, is_member=is_member)) is not None:
+    if code == ErrorCode.NONE and (answer := _before_joining(request, context, is_member=is_member)) is not None:
         return answer
     if code == ErrorCode.NONE:
         try:
@@ -149,9 +149,7 @@ def _refusal(request: JoinGroupRequest, context: RequestContext) -> ErrorCode:
     return ErrorCode.NONE
 
 
-def _before_admission(
-    request: JoinGroupRequest, context: RequestContext, *, is_member: bool
-) -> JoinGroupResponse | None:
+def _before_joining(request: JoinGroupRequest, context: RequestContext, *, is_member: bool) -> JoinGroupResponse | None:
     """Return the answer to a process that may not join yet, or None.
 
     A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static member needs

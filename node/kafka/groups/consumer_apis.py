@@ -107,7 +107,7 @@ async def _serve(
     else:
         check_instance(context, request.group_id, request.member_id, request.instance_id, request.member_epoch)
         member = members.heard(request.member_id, context.connection)
-        member.order.admits(context.connection.id)  # notes the connection, to recognize late requests
+        member.order.accepts(context.connection.id)  # notes the connection, to recognize late requests
         has_subscription = member.subscription.update(request.subscribed_topic_names, request.subscribed_topic_regex)
         # A regex selects only topics that the user may read, so it is resolved again in case ACLs have changed. That
         # waits for a full heartbeat if earlier ones may have been lost (`is_unknown`).

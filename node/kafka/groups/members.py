@@ -37,7 +37,7 @@ from penstock.node.kafka.groups.reconciliation import (
     attach,
     begin_join,
     generation_of,
-    is_admitted,
+    has_joined,
     view_of,
 )
 from penstock.node.process.clock import loop_s, wait_with_timeout
@@ -46,7 +46,7 @@ from penstock.protocol.limits import ABSENT_PREDECESSOR_MS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 
-ADMISSION_S = 10.0
+JOIN_WAIT_S = 10.0
 """How long a join or a change of subscription waits until it appears in the group's metadata."""
 INSTANCE_WAIT_S = 20.0
 """How long a static member waits for its connected predecessor, before its client has to ask again. Clients wait 30 s
@@ -166,7 +166,7 @@ class KafkaGroupMembers:
         """
         member = await self._begin(joining, connection)
         try:
-            await self._until_admitted(member, joining.member)
+            await self._until_joined(member, joining.member)
         except BaseException:  # such as a closed connection: nobody would get the answer
             if not self._is_in_group(member):  # else a successor needs to know its connection
                 self._shell.close_stream(member)
@@ -209,17 +209,17 @@ class KafkaGroupMembers:
             return []
 
         self._shell.act(self._group_id, change)
-        await self._until_admitted(member, wanted)
+        await self._until_joined(member, wanted)
 
-    async def _until_admitted(self, member: KafkaGroupMember, wanted: GroupMemberInfo) -> None:
-        deadline = loop_s() + ADMISSION_S
-        while not is_admitted(self.core, wanted):
+    async def _until_joined(self, member: KafkaGroupMember, wanted: GroupMemberInfo) -> None:
+        deadline = loop_s() + JOIN_WAIT_S
+        while not has_joined(self.core, wanted):
             member.check_open()
             if loop_s() >= deadline:
                 text = f"group {self._group_id!r} could not be changed in time; try again"
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
             self._replace_absent_predecessor(wanted)
-            await member.changed(min(deadline - loop_s(), RETRY_S if wanted.instance_id else ADMISSION_S))
+            await member.changed(min(deadline - loop_s(), RETRY_S if wanted.instance_id else JOIN_WAIT_S))
 
     def _replace_absent_predecessor(self, successor: GroupMemberInfo) -> None:
         """End the wait for a static member that has not reached this coordinator in time.
@@ -271,7 +271,7 @@ class KafkaGroupMembers:
         member = self._act(
             member_id, connection, lambda core, stream, now_ms: begin_join(core, stream, joining, now_ms)
         )
-        member.order.admits(connection.id)  # records the connection as the member's newest
+        member.order.accepts(connection.id)  # records the connection as the member's newest
         return member
 
     def _make_room(self, member_id: str, connection: ConnectionState) -> bool:
@@ -293,7 +293,7 @@ class KafkaGroupMembers:
         core = self.core
         for stream in (core.stream_of(member_id), core.joining_stream_of(member_id)):
             member = self._shell.streams.find(stream)
-            if isinstance(member, KafkaGroupMember) and not member.order.admits(connection.id):
+            if isinstance(member, KafkaGroupMember) and not member.order.accepts(connection.id):
                 raise DisconnectError(f"member {member_id!r} of group {self._group_id!r} has a newer connection")
 
     # ---- members that have joined

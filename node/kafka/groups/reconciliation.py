@@ -381,7 +381,7 @@ class ConsumerMember:
 
 # ---- joining, and joining again
 #
-# `begin_join` passes a request to the group's core. The join has taken effect once `is_admitted` is true.
+# `begin_join` passes a request to the group's core. The join has taken effect once `has_joined` is true.
 
 
 class MemberJoinRequest(NamedTuple):
@@ -409,7 +409,7 @@ def begin_join(core: ConsumerGroupCore, stream: int, joining: MemberJoinRequest,
     else:
         outputs = attach(core, stream, wanted.member_id, now_ms)
     core.on_heartbeat(wanted.member_id, 0, now_ms)
-    if not is_admitted(core, wanted):
+    if not has_joined(core, wanted):
         core.on_subscribe(MembershipRequest(wanted, 0, awaits_topics=True))
     view = view_of(core, wanted.member_id, now_ms)
     if view is not None:
@@ -448,7 +448,7 @@ def release(
         core.on_release(member_id, view.generation, partitions)
 
 
-def is_admitted(core: ConsumerGroupCore, wanted: GroupMemberInfo) -> bool:
+def has_joined(core: ConsumerGroupCore, wanted: GroupMemberInfo) -> bool:
     """Return whether the group has the member with the subscription that it asked for."""
     member = core.group.members.get(wanted.member_id)
     if member is None:

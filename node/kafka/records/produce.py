@@ -7,8 +7,7 @@ transactional producers without KIP-890, which keep their epoch, the transaction
 sequences.py). With access control, it is also asked once which user owns each producer id.
 
 A request with one small batch for a crowded partition is validated at once, and appended with the partition's next list
-(append_lists.py), or when its connection's next request begins. To *admit* a batch is to validate it. `new` builds a
-named tuple, only faster.
+(append_lists.py), or when its connection's next request begins. `new` builds a named tuple, only faster.
 """
 
 import asyncio
@@ -50,11 +49,11 @@ from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.threads import Work, in_thread
 from penstock.node.requests.validation import (
-    admit_kafka,
-    admit_unread_kafka,
     check_transactions,
-    is_quick_to_admit,
+    is_quick_to_validate,
     refuse_producers,
+    validate_kafka,
+    validate_unread_kafka,
 )
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
@@ -176,15 +175,15 @@ class _DelayedProduce:
         if len(batch.records) > MAX_BATCH_BYTES or topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
             may_wait = False  # append times must stay in the order of the log
         leading = None if may_wait and key in lists.open else self._locator.leader_of(*key)
-        unread = admit_unread_kafka(batch.records, topic, self._now_ms, self._believes)
-        if (admitted := unread or self._admit_quickly(batch)) is None:
+        unread = validate_unread_kafka(batch.records, topic, self._now_ms, self._believes)
+        if (validated := unread or self._validate_quickly(batch)) is None:
             return False
         if leading is not None:
             if not may_wait or leading.waiting_appends < CROWD:
-                self._append(batch, leading, *admitted)
+                self._append(batch, leading, *validated)
                 return True
             lists.open_for(key, leading, partial(_target_of, self._services, key))
-        lists.add(key, connection.id, partial(self._append_listed, batch, *admitted))
+        lists.add(key, connection.id, partial(self._append_listed, batch, *validated))
         return True
 
     def _append_listed(
@@ -228,14 +227,14 @@ class _DelayedProduce:
             self._sampler.on_wrong()
         return header, payload
 
-    def _admit_quickly(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
+    def _validate_quickly(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
         """Check a batch whose records must be read, on the loop. None: a thread must do it."""
         heavy, began_s = self._context.connection.limits.heavy, perf_counter()
-        if not is_quick_to_admit(batch.records) or heavy.left_us <= 0:  # or this loop turn has no time left
+        if not is_quick_to_validate(batch.records) or heavy.left_us <= 0:  # or this loop turn has no time left
             return None
         try:
-            admitted = admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, in_loop=True)
-            return self._sampled(batch, *admitted)
+            validated = validate_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, in_loop=True)
+            return self._sampled(batch, *validated)
         except PenstockError as error:
             if error.reason is Reason.INVALID_BATCH:  # it may merely exceed a limit of the loop
                 return None
@@ -304,18 +303,18 @@ class _DelayedProduce:
         if self.answer.cancelled() and self._request.acks:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
 
-    async def _admit_in_thread(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes]:
+    async def _validate_in_thread(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes]:
         async with self._context.connection.limits.unpacking:
             self._check_client()
-            admitted = await in_thread(
-                Work.VALIDATE, admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
+            validated = await in_thread(
+                Work.VALIDATE, validate_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
             )
-        return self._sampled(batch, *admitted)
+        return self._sampled(batch, *validated)
 
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)  # raises before the costly checks if this node does not lead
-        unread = admit_unread_kafka(batch.records, batch.topic, self._now_ms, self._believes)
-        header, payload = unread or self._admit_quickly(batch) or await self._admit_in_thread(batch)
+        unread = validate_unread_kafka(batch.records, batch.topic, self._now_ms, self._believes)
+        header, payload = unread or self._validate_quickly(batch) or await self._validate_in_thread(batch)
         if not self._context.permissions.caller.is_open:
             await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
         leading = self._leading(batch)

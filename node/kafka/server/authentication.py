@@ -65,7 +65,7 @@ class ConnectionAuthenticator:
             return False
         try:
             identity = self._without_login(connection)
-            access.authorizer.check_admits(identity)
+            access.authorizer.check_allows(identity)
         except PenstockError:
             return True
         return False
@@ -101,18 +101,18 @@ class ConnectionAuthenticator:
         access = self._access
         identity = connection.identity or anonymous(connection.host)
         if access.is_on and rule is not FOR_EVERYBODY:
-            identity = self._admitted(connection, api)
+            identity = self._allowed_identity(connection, api)
         return RequestPermissions(
             CallerPermissions(access.authorizer if access.is_on else None, identity, api), rule, access.audit
         )
 
-    def _admitted(self, connection: ConnectionState, api: str) -> CallerIdentity:
+    def _allowed_identity(self, connection: ConnectionState, api: str) -> CallerIdentity:
         """Return the client's identity. Raises DisconnectError if it needs a login, or its login is void."""
         access = self._access
         try:
             if connection.identity is None:
                 connection.identity = self._without_login(connection)
-            access.authorizer.check_admits(connection.identity)
+            access.authorizer.check_allows(connection.identity)
         except PenstockError as error:
             access.audit.unknown(connection.host, api, logged_text(error))
             if access.authorizer.enforces:

@@ -350,7 +350,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return self._take_unusual(frame)
         if self.is_stranger and RULES.get(api.name) is not FOR_EVERYBODY:
             # This raises DisconnectError if the API needs a login.
-            self._shared.authenticator.permissions(self.info, api.name)  # the ACLs may admit it by now
+            self._shared.authenticator.permissions(self.info, api.name)  # the ACLs may allow it by now
         client_id, at = frames.client_id_of(frame, flexible=version >= api.request.flexible)
         is_borrowed = not (
             size <= COPIED_BYTES

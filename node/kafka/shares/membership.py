@@ -99,7 +99,7 @@ class ShareGroups:
         """Process the heartbeat of a member that joins or stays. Raises PenstockError before any effect."""
         group = self.find(name, term, now_ms) or ShareGroup(term)
         member = group.members.get(beat.member_id) or self._new_member(name, group, beat)
-        if not member.order.admits(beat.connection_id):
+        if not member.order.accepts(beat.connection_id):
             raise PenstockError(Reason.COORDINATOR_LOADING, "the member has gone on with a later connection")
         if beat.epoch > member.epoch:
             raise PenstockError(Reason.STALE_GENERATION, f"the member has epoch {member.epoch}, not {beat.epoch}")
@@ -114,7 +114,7 @@ class ShareGroups:
         """Remove a member, unless it has used a newer connection since."""
         group = self.find(name, term, now_ms)
         member = None if group is None else group.members.get(beat.member_id)
-        if member is not None and member.order.admits(beat.connection_id):
+        if member is not None and member.order.accepts(beat.connection_id):
             self._remove(name, beat.member_id)
 
     def _new_member(self, name: str, group: ShareGroup, beat: ShareHeartbeat) -> ShareMember:

@@ -103,10 +103,10 @@ class ShareSession:
         """Set by a fetch that waits for jobs."""
         self._fetches, self._acknowledgements = StaleConnectionFence(), StaleConnectionFence()
 
-    def admits(self, request: SessionRequest) -> bool:
+    def accepts(self, request: SessionRequest) -> bool:
         """Return False if the client has given up the connection on which a request has come."""
         order = self._fetches if request.has_fetched else self._acknowledgements
-        return order.admits(request.connection_id)
+        return order.accepts(request.connection_id)
 
     def supersede(self) -> None:
         """End any waiting fetch, because the client no longer awaits earlier responses."""
@@ -139,7 +139,7 @@ class ShareSessions:
         if session is not None and session.queue_id not in {0, request.queue_id}:  # the queue was deleted (rule 58)
             self._drop(request.key)
             session = None
-        if session is not None and not session.admits(request):
+        if session is not None and not session.accepts(request):
             raise SessionError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "the member has gone on with a later connection")
         if request.epoch == OPENS and request.is_fetch:
             session = self._open(request, session, now_ms)
@@ -166,7 +166,7 @@ class ShareSessions:
                 raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
             self._user_sessions[user] += 1
             session = self._sessions[request.key] = ShareSession()
-            session.admits(request)
+            session.accepts(request)
         session.supersede()
         self._count_partitions(user, -len(session.partitions))
         session.partitions.clear()

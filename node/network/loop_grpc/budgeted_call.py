@@ -25,7 +25,7 @@ from penstock.node.network.loop_grpc.memory import (
     ReservationPool,
 )
 from penstock.node.network.loop_grpc.served_call import Caller, ServedCall
-from penstock.node.network.loop_grpc.whole_calls import CallAdmission
+from penstock.node.network.loop_grpc.whole_calls import CallAuthorization
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.http2.connection import Http2Connection
@@ -90,11 +90,11 @@ class BudgetedConnection(Holder, Protocol):
     def count_unauthenticated(self) -> None:
         """Tell the account what the connection holds now."""
 
-    def admission_of(self, block: bytes) -> CallAdmission | None:
-        """Return what takes the calls with a header block, if anything."""
+    def authorization_of(self, block: bytes) -> CallAuthorization | None:
+        """Return the cached authorization of the calls with a header block, if they have one."""
 
-    def admit(self, block: bytes, admission: CallAdmission, trailers: bytes) -> None:
-        """Pass further calls with a header block to an admission. `trailers` go with their status OK."""
+    def cache_authorization(self, block: bytes, authorization: CallAuthorization, trailers: bytes) -> None:
+        """Send further calls with a header block to a fast path. `trailers` go with their status OK."""
 
 
 class BudgetedCall(ServedCall):
@@ -150,13 +150,13 @@ class BudgetedCall(ServedCall):
         self._account.authenticated()
 
     @property
-    def admission(self) -> CallAdmission | None:
-        """What `admit_more` was last given for calls like this one."""
-        return cast("BudgetedConnection", self.holder).admission_of(self.block)
+    def authorization(self) -> CallAuthorization | None:
+        """What `cache_authorization` was last given for calls like this one."""
+        return cast("BudgetedConnection", self.holder).authorization_of(self.block)
 
-    def admit_more(self, admission: CallAdmission) -> None:
-        """Let further calls with these headers on this connection go to an admission: see `whole_calls`."""
-        cast("BudgetedConnection", self.holder).admit(self.block, admission, self._trailing)
+    def cache_authorization(self, authorization: CallAuthorization) -> None:
+        """Let further calls with these headers on this connection take a fast path: see `whole_calls`."""
+        cast("BudgetedConnection", self.holder).cache_authorization(self.block, authorization, self._trailing)
 
     def hold_metadata(self, size: int) -> None:
         """Count the memory of the call's metadata, until its end."""

@@ -25,7 +25,13 @@ from penstock.node.network.loop_grpc.callers import caller_of
 from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemory
 from penstock.node.network.loop_grpc.quiet import QuietConnection, QuietFrames, QuietPort
 from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
-from penstock.node.network.loop_grpc.whole_calls import MAX_CALLS, AdmittedHeaders, CallAdmission, WholeCall, WholeCalls
+from penstock.node.network.loop_grpc.whole_calls import (
+    MAX_CALLS,
+    AuthorizedHeaders,
+    CallAuthorization,
+    WholeCall,
+    WholeCalls,
+)
 from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
 from penstock.node.process.shares import has_room, with_headroom
@@ -88,7 +94,7 @@ class ServerTls(NamedTuple):
     """Whether clients without TLS are served too."""
 
 
-class Admission(NamedTuple):
+class SharedLimits(NamedTuple):
     """The limits that all connections of a server share."""
 
     budget: NodeBudget
@@ -106,7 +112,7 @@ class LoopServer(grpc.aio.Server):
 
     def __init__(self, interceptors: Sequence[grpc.aio.ServerInterceptor], options: ChannelOptions) -> None:
         self.limits = limits_of(options)
-        self.admission = Admission(NodeBudget(), lambda _: True)
+        self.shared = SharedLimits(NodeBudget(), lambda _: True)
         self.connections: set[_ServerConnection] = set()
         self.users = Counter[str]()
         """The number of connections of each user."""
@@ -128,10 +134,10 @@ class LoopServer(grpc.aio.Server):
         self._ports: list[ListeningPort] = []
         self._stopped = asyncio.Event()
 
-    def admit_by(self, admission: Admission) -> None:
+    def share_limits(self, shared: SharedLimits) -> None:
         """Limit the connections together. Called before `listen`."""
-        self.admission = admission
-        if admission.memory is not None:
+        self.shared = shared
+        if shared.memory is not None:
             connection = self.limits.connection._replace(window_bytes=FIRST_WINDOW_BYTES)
             self.limits = self.limits._replace(connection=connection)
 
@@ -159,7 +165,7 @@ class LoopServer(grpc.aio.Server):
         if tls is None:
             self._sockets += listening_sockets(address)
         else:
-            self._acceptors.append(ConnectionAcceptor(address, self._begin, self.admission.budget))
+            self._acceptors.append(ConnectionAcceptor(address, self._begin, self.shared.budget))
 
     def add_insecure_port(self, address: str) -> int:
         """Bind a port without TLS, and return its number. Port 0 means any free port. Raises OSError."""
@@ -189,14 +195,14 @@ class LoopServer(grpc.aio.Server):
             raise ConnectionRefusedError("it uses no TLS")
 
     def _connect(self, *, is_secure: bool = False) -> QuietConnection | _ServerConnection:
-        if self.admission.budget.most_quiet and self.is_serving:
+        if self.shared.budget.most_quiet and self.is_serving:
             return QuietConnection(self._quiet_port, partial(self._take_first_call, is_secure))
         return _ServerConnection(self, is_secure=is_secure)
 
     @cached_property
     def _quiet_port(self) -> QuietPort:
         settings, patience_s = _ServerConnection(self).session.output(), self.limits.connection.greeting_s
-        return QuietPort(self.admission.budget, self.quiet, settings, patience_s, FIRST_CALL.size)
+        return QuietPort(self.shared.budget, self.quiet, settings, patience_s, FIRST_CALL.size)
 
     def _take_first_call(
         self, is_secure: bool, transport: asyncio.Transport, frames: QuietFrames, has_room: bool
@@ -214,7 +220,7 @@ class LoopServer(grpc.aio.Server):
         if self._tls is None:
             raise ConnectionRefusedError("it uses TLS")
         protocol, timeout_s = self._connect(is_secure=True), self.limits.connection.greeting_s
-        await self.admission.budget.begin_tls(connection, protocol, self._tls.context(), timeout_s)
+        await self.shared.budget.begin_tls(connection, protocol, self._tls.context(), timeout_s)
 
     def take_transport(self, transport: asyncio.Transport, begun: bytes) -> None:
         """Take over a connection from another port. `begun` has the bytes that were already read from it.
@@ -281,8 +287,8 @@ class _ServerConnection(Http2Connection[ServerSession]):
     """The connection of one client. It takes its frames in portions, as long as the loop's turn has room."""
 
     __slots__ = (
-        "_admitted",
         "_arrived_bytes",
+        "_authorized",
         "_begun",
         "_caller",
         "_handler_count",
@@ -308,7 +314,7 @@ class _ServerConnection(Http2Connection[ServerSession]):
 
     def __init__(self, server: LoopServer, *, is_secure: bool = False, promise: Promise = FIRST_CALL) -> None:
         super().__init__(server.limits.connection, partial(nghttp2_session, is_server=True))
-        self._server, self._memory = server, server.admission.memory
+        self._server, self._memory = server, server.shared.memory
         self._is_secure, self._promise = is_secure, promise
         self._caller: Caller
         self.account: ConnectionAccount
@@ -316,7 +322,7 @@ class _ServerConnection(Http2Connection[ServerSession]):
         self.slow_until_s = 0.0
         self.is_handler_ahead = False  # see BudgetedConnection
         self._known: dict[bytes, Request] = {}  # the cache of parsed header blocks
-        self._admitted: dict[bytes, AdmittedHeaders] = {}  # those of them whose calls need no handlers
+        self._authorized: dict[bytes, AuthorizedHeaders] = {}  # those of them whose calls need no handlers
         # In order: the highest stream id; streams not charged to the budget yet; running handlers; bytes received
         # before authentication.
         self._last_stream = self._new_streams = self._handler_count = self._arrived_bytes = 0
@@ -332,11 +338,11 @@ class _ServerConnection(Http2Connection[ServerSession]):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin HTTP/2, or close the connection if the server has too many or has stopped."""
-        server, admission = self._server, self._server.admission
+        server, shared = self._server, self._server.shared
         self._caller = caller_of(transport, is_secure=self._is_secure)
-        self.account = ConnectionAccount(admission.budget, transport)
+        self.account = ConnectionAccount(shared.budget, transport)
         self._small_account = self.account.for_small_reads()
-        is_known, limit = admission.is_known(self._caller), server.limits.connections
+        is_known, limit = shared.is_known(self._caller), server.limits.connections
         may_have_share = self._memory is not None and not is_known  # its first call will tell whose it is
         if not server.is_serving or len(server.connections) >= (with_headroom(limit) if may_have_share else limit):
             transport.close()
@@ -478,9 +484,9 @@ class _ServerConnection(Http2Connection[ServerSession]):
             return
         try:
             block, timeout_s = split_timeout(block)
-            admitted, whole_calls = self._admitted.get(block), self._server.whole_calls
-            if admitted is not None and not is_last and len(whole_calls.open) < MAX_CALLS:
-                whole_calls.begin(self, number, admitted, timeout_s)
+            authorized, whole_calls = self._authorized.get(block), self._server.whole_calls
+            if authorized is not None and not is_last and len(whole_calls.open) < MAX_CALLS:
+                whole_calls.begin(self, number, authorized, timeout_s)
                 return
             request = self._known.get(block) or self._read(block)
         except CallError as error:
@@ -501,7 +507,7 @@ class _ServerConnection(Http2Connection[ServerSession]):
         if len(block) <= KNOWN_REQUEST_BYTES and len(request.invocation_metadata) <= KNOWN_REQUEST_FIELDS:
             if len(self._known) >= KNOWN_REQUESTS:
                 self._known.clear()
-                self._admitted.clear()
+                self._authorized.clear()
             self._known[block] = request
         return request
 
@@ -518,23 +524,23 @@ class _ServerConnection(Http2Connection[ServerSession]):
         self._begun.append(call)
         if not call.block:
             call.hold_metadata(len(block) + FIELD_BYTES * len(request.invocation_metadata))
-        max_calls = server.admission.most_calls
+        max_calls = server.shared.most_calls
         if len(server.handlers) - len(self._memory.stalled_calls) >= max_calls and self._handler_count >= max(
             LEAST_CALLS, max_calls // len(server.connections)
         ):
             call.refuse_overloaded(f"this node serves {len(server.handlers)} calls")
 
-    def admission_of(self, block: bytes) -> CallAdmission | None:
+    def authorization_of(self, block: bytes) -> CallAuthorization | None:
         """See BudgetedConnection."""
-        return self._admitted[block].admission if block in self._admitted else None
+        return self._authorized[block].authorization if block in self._authorized else None
 
-    def admit(self, block: bytes, admission: CallAdmission, trailers: bytes) -> None:
+    def cache_authorization(self, block: bytes, authorization: CallAuthorization, trailers: bytes) -> None:
         """See BudgetedConnection."""
         if block in self._known and self.account.is_authenticated:
-            self._admitted[block] = AdmittedHeaders(admission, block, self._known[block], trailers)
+            self._authorized[block] = AuthorizedHeaders(authorization, block, self._known[block], trailers)
 
     def serve_alone(
-        self, number: int, headers: AdmittedHeaders, timeout_s: float | None, data: bytes, *, has_all: bool
+        self, number: int, headers: AuthorizedHeaders, timeout_s: float | None, data: bytes, *, has_all: bool
     ) -> None:
         """Put a call with a handler in the place of a whole call, which has had this data so far."""
         self._open(number, headers.request, timeout_s, headers.block)

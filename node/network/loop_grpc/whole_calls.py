@@ -1,10 +1,10 @@
 """Serves small unary calls as lists, without a task for each (ADR 37).
 
-The first call with some headers on a connection gets a handler, and passes the interceptors. That handler may *admit*
-further ones with the same headers. Those are *whole calls*: once their one small request has arrived, all of a turn of
-the event loop go to the admission together. A call that is unusual in any way is *served alone* after all, by a
-handler, as if it had just arrived. The calls of a connection are taken in the order in which their requests arrive.
-Loop thread only.
+The first call with some headers on a connection gets a handler, and passes the interceptors. That handler may cache
+its authorization for further ones with the same headers. Those are *whole calls*: once their one small request has
+arrived, all of a turn of the event loop go to their method's fast path together. A call that is unusual in any way is
+*served alone* after all, by a handler, as if it had just arrived. The calls of a connection are taken in the order in
+which their requests arrive. Loop thread only.
 """
 
 import asyncio
@@ -28,9 +28,9 @@ _CLOCK_STEP_S = 0.002  # the loop's timers may ring this much before its clock s
 
 
 class ListedCall(Protocol):
-    """A whole call, as its admission sees it. Exactly one of its methods must be called, unless it leaves first."""
+    """A whole call, as its fast path sees it. Exactly one of its methods must be called, unless it leaves first."""
 
-    admission: Any
+    authorization: Any
     message: bytes
     deadline_s: float
     """On the loop's clock. Infinite if there is none."""
@@ -47,18 +47,18 @@ class ListedCall(Protocol):
         """Give the call a handler."""
 
 
-class CallAdmission(Protocol):
+class CallAuthorization(Protocol):
     """What a handler has decided for further calls with its headers on its connection."""
 
     @property
     def take(self) -> Callable[[list[ListedCall]], None]:
-        """What gets the calls. Those of all admissions with the same function are one list."""
+        """What gets the calls. Those of all authorizations with the same function are one list."""
 
 
-class AdmittedHeaders(NamedTuple):
-    """A header block whose calls are admitted."""
+class AuthorizedHeaders(NamedTuple):
+    """A header block whose calls have a cached authorization."""
 
-    admission: CallAdmission
+    authorization: CallAuthorization
     block: bytes
     request: Request
     trailers: bytes
@@ -74,7 +74,7 @@ class WholeCall:
         "_data",
         "_headers",
         "_number",
-        "admission",
+        "authorization",
         "deadline_s",
         "has_arrived",
         "message",
@@ -82,11 +82,11 @@ class WholeCall:
     )
 
     def __init__(
-        self, calls: WholeCalls, connection: Any, number: int, headers: AdmittedHeaders, timeout_s: float | None
+        self, calls: WholeCalls, connection: Any, number: int, headers: AuthorizedHeaders, timeout_s: float | None
     ) -> None:
         """`connection` is one of LoopServer."""
         self._calls, self._connection, self._number, self._headers = calls, connection, number, headers
-        self.admission = headers.admission
+        self.authorization = headers.authorization
         self.deadline_s: float = inf if timeout_s is None else connection.loop.time() + timeout_s
         self._data = b""
         self.message: bytes
@@ -171,7 +171,11 @@ class WholeCalls:
         self._arrival_check: asyncio.TimerHandle | None = None
 
     def begin(
-        self, connection: Http2Connection[ServerSession], number: int, headers: AdmittedHeaders, timeout_s: float | None
+        self,
+        connection: Http2Connection[ServerSession],
+        number: int,
+        headers: AuthorizedHeaders,
+        timeout_s: float | None,
     ) -> None:
         """Listen to a new stream."""
         call = connection.streams[number] = WholeCall(self, connection, number, headers, timeout_s)
@@ -200,7 +204,7 @@ class WholeCalls:
         lists: dict[Callable[[list[ListedCall]], None], list[ListedCall]] = {}
         for call in arrived:
             if call in self.open:
-                lists.setdefault(call.admission.take, []).append(call)
+                lists.setdefault(call.authorization.take, []).append(call)
         for take, calls in lists.items():
             take(calls)
 

@@ -93,7 +93,7 @@ class LoadedCertificates:
     context: ssl.SSLContext
     """The context for asyncio's listeners."""
     optional: ssl.SSLContext
-    """The context for asyncio's listeners that also admit clients without a certificate."""
+    """The context for asyncio's listeners that also accept clients without a certificate."""
     for_grpc: ssl.SSLContext
     """The context for gRPC's server on the event loop. A client must present a certificate if it is asked for one."""
     for_channels: ssl.SSLContext
@@ -386,8 +386,8 @@ class ClientListenerTls:
         """Read the certificate. `hosts` are the hosts advertised to clients. Raises CertificateFileError."""
         self.must_show = settings.client_certificates == "required"
         """Whether clients of asyncio's listeners must show a certificate."""
-        self.admits_all = False
-        """Whether those listeners admit clients without a certificate anyway, and check `must_show` themselves."""
+        self.accepts_all = False
+        """Whether those listeners accept clients without a certificate anyway, and check `must_show` themselves."""
         showing = ssl.CERT_REQUIRED if self.must_show else ssl.CERT_OPTIONAL
         self._is_required = settings.client_ca is not None and settings.client_certificates != "none"
         paths = CertificatePaths(settings.certificate, settings.key, settings.client_ca)
@@ -395,16 +395,16 @@ class ClientListenerTls:
         self.plaintext = settings.plaintext
         """Whether clients without TLS are served too."""
 
-    def admitting_all(self) -> Self:
+    def accepting_all(self) -> Self:
         """Return a copy for a listener where only some requests need a certificate."""
-        admitting = copy.copy(self)
-        admitting.admits_all = True
-        return admitting
+        accepting = copy.copy(self)
+        accepting.accepts_all = True
+        return accepting
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context that asyncio's listeners use for the next handshake."""
         certificates = self.files.current
-        return certificates.optional if self.admits_all else certificates.context
+        return certificates.optional if self.accepts_all else certificates.context
 
     def server(self) -> grpc.ServerCredentials:
         """Return the credentials for a port of a gRPC server."""

@@ -29,7 +29,7 @@ from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.copied_batches import runs_of
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.requests.validation import admit_restored
+from penstock.node.requests.validation import validate_restored
 from penstock.node.services.health.restore_activity import RestoreActivityTracker
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
@@ -114,7 +114,7 @@ class BackupService:
             text = f"topic {topic.name!r} is not being restored from backup {request.backup!r}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         self._activity.note(self._reader.view.image, topic.topic_id, request.backup, monotonic_ms())
-        batches = [admit_restored(stored) for stored in request.batches]
+        batches = [validate_restored(stored) for stored in request.batches]
         if any(previous.last_offset + 1 != batch.base_offset for previous, batch in pairwise(batches)):
             raise PenstockError(Reason.INVALID_ARGUMENT, "a batch does not begin where the one before it ends")
         try:

@@ -9,8 +9,8 @@ from penstock.node.process.clock import loop_s
 from penstock.node.requests.keys.calls import LONGEST_CALL_S
 from penstock.node.requests.keys.reader import KeyReader, check_indexed, in_several
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
-from penstock.node.services.records.key_admission import KeyReadAdmissions
 from penstock.node.services.records.key_appends import KeyAppendRouter
+from penstock.node.services.records.key_fast_path import KeyReadFastPath
 from penstock.node.services.records.publish_calls import deadline_of
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
@@ -34,10 +34,10 @@ class KeyService:
         reader: KeyReader,
         appends: KeyAppendRouter,
         catch_up: Callable[[], Awaitable[None]],
-        admissions: KeyReadAdmissions | None,
+        fast_path: KeyReadFastPath | None,
     ) -> None:
-        """`catch_up` returns when this node has the latest metadata. Without `admissions`, each call has a handler."""
-        self._admissions = admissions
+        """`catch_up` returns when this node has the latest metadata. Without `fast_path`, each call has a handler."""
+        self._fast_path = fast_path
         self._locator, self._reader, self._appends, self._catch_up = locator, reader, appends, catch_up
 
     async def get_keys(self, request: pb.GetKeysRequest, context: Context) -> bytes:
@@ -45,12 +45,12 @@ class KeyService:
         if not 0 < len(request.keys) <= MAX_READ_KEYS:
             text = f"the request has {len(request.keys)} keys, but must have 1 to {MAX_READ_KEYS}"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        if self._admissions is not None:
-            self._admissions.admit(request, context)
+        if self._fast_path is not None:
+            self._fast_path.authorize_further(request, context)
         topic, partition = await self._topic_of(request), request.partition if request.HasField("partition") else None
         response = await self._reader.latest(topic, request.keys[:], partition, _deadline_of(context))
-        if self._admissions is not None:
-            self._admissions.note_size(request, response, context)
+        if self._fast_path is not None:
+            self._fast_path.note_size(request, response, context)
         return response
 
     async def get_key_history(self, request: pb.GetKeyHistoryRequest, context: Context) -> bytes:

@@ -36,15 +36,15 @@ from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
 from penstock.node.process.wakeup import Wakeup
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.requests.validation import admit, check_transactions
+from penstock.node.requests.validation import check_transactions, validate_batch
 from penstock.node.services.records.publish import PublishHandler
-from penstock.node.services.records.publish_admission import PublishAdmissions
+from penstock.node.services.records.publish_fast_path import PublishFastPath
 from penstock.node.services.records.request_batches import (
     Outcomes,
-    admitted,
     append_in_order,
     read_request_batches,
     stamped,
+    validated,
 )
 from penstock.node.services.rpc.readdressing import LISTENER, readdressed
 from penstock.node.services.rpc.status import Context
@@ -192,10 +192,10 @@ class ProducerService:
         producer_ids: ProducerIdManager,
         limits: NodeLimits,
         quotas: QuotaManager = UNLIMITED,
-        admissions: PublishAdmissions | None = None,
+        fast_path: PublishFastPath | None = None,
     ) -> None:
-        """Without `admissions`, each call of Publish passes the interceptors."""
-        self._admissions = admissions
+        """Without `fast_path`, each call of Publish passes the interceptors."""
+        self._fast_path = fast_path
         self._locator = locator
         self._publisher = publisher
         self._producer_ids = producer_ids
@@ -216,8 +216,8 @@ class ProducerService:
 
     async def publish(self, request: pb.PublishRequest, context: Context) -> pb.PublishResponse:
         """Append plain records, on this node or on the leaders of their partitions."""
-        if self._admissions is not None:
-            self._admissions.admit(request, context)
+        if self._fast_path is not None:
+            self._fast_path.authorize_further(request, context)
         return await self._publisher.publish(request, context.time_remaining(), budgeted(context))
 
     def handler(self) -> grpc.GenericRpcHandler:
@@ -443,7 +443,7 @@ class ProduceStreamHandler:
                 requests = read_request_batches(item.requests)
                 await partition.recall_producers(requests.producer_ids())
                 topic, partition = self._writable(item)
-                headers = [admitted(one, topic, now_ms, self._schemas) for one in requests.batches]
+                headers = [validated(one, topic, now_ms, self._schemas) for one in requests.batches]
                 kind = topic.config.timestamp_type
                 appends = [
                     AppendRequest(header, payload, acks, now_ms, deadline_ms, None, item.leader_epoch, kind)
@@ -507,7 +507,7 @@ class ProduceStreamHandler:
         if is_guarded:
             permissions.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, topic.name, topic_id.hex())
         partition = self._locator.leading(topic_id, index)
-        header = admit(payload, topic, now_ms, self._schemas)
+        header = validate_batch(payload, topic, now_ms, self._schemas)
         if header.transactional:
             check_transactions(self._locator.image)
         if is_guarded:

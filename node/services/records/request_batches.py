@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.partitions import AppendRequest, AppendResult, Partition
-from penstock.node.requests.validation import Schemas, admit
+from penstock.node.requests.validation import Schemas, validate_batch
 from penstock.node.services.records.repeats import check_repeat
 from penstock.protocol.batch import (
     MAX_EPOCH,
@@ -76,10 +76,10 @@ def read_request_batches(data: bytes) -> RequestBatches:
     return RequestBatches(batches, producer_id, producer_epoch)
 
 
-def admitted(batch: RequestBatch, topic: TopicInfo, now_ms: int, schemas: Schemas) -> BatchHeader:
-    """Check a batch as `admit` does. The error names its id, because all batches of the request get it."""
+def validated(batch: RequestBatch, topic: TopicInfo, now_ms: int, schemas: Schemas) -> BatchHeader:
+    """Check a batch as `validate_batch` does. The error names its id, because all batches of the request get it."""
     try:
-        return admit(batch.payload, topic, now_ms, schemas)
+        return validate_batch(batch.payload, topic, now_ms, schemas)
     except PenstockError as error:
         raise PenstockError(error.reason, f"request_id {batch.request_id!r}: {error.message}", error.metadata) from None
 

@@ -7,7 +7,7 @@ import pytest
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.requests.copied_batches import RUN_BATCHES
-from penstock.node.requests.validation import MAX_SPAN, admit_restored
+from penstock.node.requests.validation import MAX_SPAN, validate_restored
 from penstock.node.services.admin.backup_service import _append
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.errors import PenstockError
@@ -30,7 +30,7 @@ def stored(base: int, last: int | None = None, content=None, **fields) -> twin.S
 
 def refusal(batch: twin.StoredBatch) -> str:
     with pytest.raises(PenstockError) as caught:
-        admit_restored(batch)
+        validate_restored(batch)
     assert caught.value.reason is Reason.INVALID_BATCH
     return caught.value.message
 
@@ -38,7 +38,7 @@ def refusal(batch: twin.StoredBatch) -> str:
 async def test_a_log_may_begin_above_0_and_have_gaps() -> None:
     replica, answers = Replica(leader_epoch=4), []
     for run in ([stored(0, 999, EMPTY)], [stored(1000), stored(1001, 1005)]):
-        replica.partition.restore_batches(list(map(admit_restored, run)), TIMEOUT_MS, answers.append)
+        replica.partition.restore_batches(list(map(validate_restored, run)), TIMEOUT_MS, answers.append)
     assert answers == []
     replica.replicate()
     assert [answer.base_offset for answer in answers] == [0, 1000]
@@ -51,14 +51,14 @@ def test_a_batch_that_does_not_continue_the_log_is_refused() -> None:
     replica = Replica()
     for base in (1, 5):
         with pytest.raises(PenstockError) as caught:
-            replica.partition.restore_batches([admit_restored(stored(base))], TIMEOUT_MS, print)
+            replica.partition.restore_batches([validate_restored(stored(base))], TIMEOUT_MS, print)
         assert caught.value.reason is Reason.EXPECTED_OFFSET_MISMATCH
         assert caught.value.metadata == {"log_end_offset": "0"}
 
 
 def test_it_fails_if_the_batch_does_not_reach_the_replicas_in_time() -> None:
     replica, answers = Replica(), []
-    replica.partition.restore_batches([admit_restored(stored(0))], TIMEOUT_MS, answers.append)
+    replica.partition.restore_batches([validate_restored(stored(0))], TIMEOUT_MS, answers.append)
     replica.flush()
     replica.tick(TIMEOUT_MS)
     assert reason(answers) is Reason.OUTCOME_UNKNOWN
@@ -81,13 +81,13 @@ def test_what_a_backup_never_has_is_refused() -> None:
 def test_a_batch_of_a_kafka_client_stays_one() -> None:
     header = header_of(build([NewRecord(None, b"v", 0)]))
     payload = seal_kafka(header._replace(record_count=0).stamped(NOT_STAMPED), 3, b"")
-    batch = admit_restored(twin.StoredBatch(base_offset=0, last_offset=3, kafka_batch=payload))
+    batch = validate_restored(twin.StoredBatch(base_offset=0, last_offset=3, kafka_batch=payload))
     assert batch.payload == payload
 
 
 async def test_the_batch_of_a_cancelled_call_is_committed_before_its_end_is_told():
     replica = Replica()
-    call = asyncio.create_task(_append(replica.partition, [admit_restored(stored(0))], 60))
+    call = asyncio.create_task(_append(replica.partition, [validate_restored(stored(0))], 60))
     await asyncio.sleep(0)
     call.cancel()
     await asyncio.wait([call])
@@ -100,7 +100,7 @@ async def test_the_batch_of_a_cancelled_call_is_committed_before_its_end_is_told
 
 async def test_small_batches_share_their_writes_and_keep_their_offsets() -> None:
     replica, count = Replica(), RUN_BATCHES + 2
-    shell, batches = replica.partition.shell, [admit_restored(stored(base)) for base in range(count)]
+    shell, batches = replica.partition.shell, [validate_restored(stored(base)) for base in range(count)]
     with mock.patch.object(shell, "append_batches", wraps=shell.append_batches) as written:
         appending = asyncio.create_task(_append(replica.partition, batches, 60))
         await until(lambda: replica.partition.log_end_offset == count)

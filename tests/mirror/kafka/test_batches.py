@@ -14,7 +14,7 @@ from penstock.mirror.check.records import records_of
 from penstock.mirror.kafka import batches as module
 from penstock.mirror.kafka.batches import AbortedTransaction, committed_batches
 from penstock.mirror.source import NO_EPOCH, SourceFaultKind
-from penstock.node.requests.validation import admit_restored
+from penstock.node.requests.validation import validate_restored
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.kafka_batch import HEADER_BYTES, HIDDEN, kafka_prefix
 from penstock.protocol.kafka_compression import compress_for_kafka
@@ -111,7 +111,7 @@ def test_each_offset_has_the_committed_record_or_nothing(log, choose):
     ]
     assert offsets(found) == [n for entry in expected if entry.is_kept for n in range(entry.base, entry.last + 1)]
     for batch, entry in zip(found.batches, expected, strict=True):
-        admit_restored(batch)
+        validate_restored(batch)
         assert batch.kafka_batch == (plain(entry.content[16:]) if entry.is_kept else b"")
 
 
@@ -139,7 +139,7 @@ def test_a_producer_is_aborted_from_each_listed_offset_to_its_next_marker(monkey
 
 def test_a_batch_that_the_cleaner_emptied_keeps_its_offsets():
     (batch,) = convert(framed(4, span=6, producer=7)).batches
-    assert (batch.base_offset, batch.last_offset, admit_restored(batch).header.record_count) == (4, 9, 0)
+    assert (batch.base_offset, batch.last_offset, validate_restored(batch).header.record_count) == (4, 9, 0)
 
 
 def test_the_marker_of_penstocks_port_within_a_batch_is_left_out():
@@ -162,7 +162,7 @@ def test_a_delete_horizon_does_not_change_the_timestamps():
     (batch,) = convert(
         framed(0, records, 2, span=3, attributes=DELETE_HORIZON, producer=7, times=(horizon_ms, 1_000))
     ).batches
-    assert list(times_of(admit_restored(batch).payload)) == [(1, 1_000), (2, 900)]
+    assert list(times_of(validate_restored(batch).payload)) == [(1, 1_000), (2, 900)]
     assert batch.append_time_ms == 1_000
 
 
@@ -181,7 +181,7 @@ def wrapper(magic, last, inner, codec=1, attributes=0):
 
 def compared(found):
     assert found.fault is None
-    assert all(admit_restored(one) and one.leader_epoch in {NO_EPOCH, 3} for one in found.batches)
+    assert all(validate_restored(one) and one.leader_epoch in {NO_EPOCH, 3} for one in found.batches)
     return [(one.offset, one.key, one.value, one.timestamp_ms) for batch in found.batches for one in records_of(batch)]
 
 
@@ -259,6 +259,6 @@ def test_damaged_responses_give_batches_in_order_that_a_node_takes(seed):
         assert not (batches and fault)
         end = 0
         for batch in batches:
-            admit_restored(batch)
+            validate_restored(batch)
             assert end <= batch.base_offset <= batch.last_offset
             end = batch.last_offset + 1

@@ -17,7 +17,7 @@ from penstock.client.admin.access import Acl
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.kafka.login import Login
 from penstock.mirror.source import SourceFaultKind
-from penstock.node.requests.validation import admit_restored
+from penstock.node.requests.validation import validate_restored
 from penstock.protocol.payload import times_of
 from tests.certificates import Authority
 from tests.kafka.clients import programs
@@ -207,7 +207,7 @@ async def test_what_the_cleaner_leaves(kafka):
 
         tombstone, latest = await eventually(read, lambda found: len(found) == 2 and found[0].kafka_batch[6] & 0x40)
     assert values_of([tombstone, latest]) == [(6, b""), (8, b"new")]
-    times = [list(times_of(admit_restored(one).payload)) for one in (tombstone, latest)]
+    times = [list(times_of(validate_restored(one).payload)) for one in (tombstone, latest)]
     assert times == [[(0, began_ms + 3)], [(0, began_ms + 4)]]
 
 

@@ -50,10 +50,10 @@ async def status(wire: Wire) -> int:
 class Guard:
     """Knows one token."""
 
-    async def identify(self, shown: CallerCredentials, _: str, *, admits_everybody: bool = False) -> CallerIdentity:
+    async def identify(self, shown: CallerCredentials, _: str, *, allows_everybody: bool = False) -> CallerIdentity:
         if shown.authorization == f"Bearer {TOKEN}":
             return CallerIdentity("alice", shown.host, "token")
-        if admits_everybody:
+        if allows_everybody:
             return anonymous(shown.host)
         raise PenstockError(Reason.UNAUTHENTICATED, "who are you?")
 

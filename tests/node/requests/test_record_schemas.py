@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from penstock.node.requests.schema_barrier import UnknownSchemaBarrier
-from penstock.node.requests.validation import admit, admit_kafka, check_records
+from penstock.node.requests.validation import check_records, validate_batch, validate_kafka
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.errors import PenstockError
@@ -30,13 +30,15 @@ BOTH = TopicConfig(key_schema_validation=True, value_schema_validation=True)
 
 
 def by_batch(topic, records):
-    admit(build([NewRecord(*record, NOW) for record in records]).SerializeToString(), topic, NOW, lambda: SCHEMAS)
+    validate_batch(
+        build([NewRecord(*record, NOW) for record in records]).SerializeToString(), topic, NOW, lambda: SCHEMAS
+    )
 
 
 def by_kafka(topic, records):
     batch = build([NewRecord(*record, NOW) for record in records], COMPRESSIONS["gzip"])
     payload = to_kafka(batch.SerializeToString(), len(records) - 1).run()
-    admit_kafka(kafka_prefix(0, -1, len(payload)) + payload, topic, NOW, lambda: SCHEMAS)
+    validate_kafka(kafka_prefix(0, -1, len(payload)) + payload, topic, NOW, lambda: SCHEMAS)
 
 
 def by_publish(topic, records):

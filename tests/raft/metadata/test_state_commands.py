@@ -226,7 +226,7 @@ def test_draining_lasts_until_the_next_registration(world: World) -> None:
     assert world.do(drain_node=pb.DrainNode(node_id=9)).refusal == pb.REFUSAL_UNKNOWN_NODE
 
 
-def test_a_voter_with_a_new_journal_votes_once_it_is_admitted(world: World) -> None:
+def test_a_voter_with_a_new_journal_votes_once_it_has_joined(world: World) -> None:
     command = pb.MetadataCommand.FromString(world.journal[3]).register_node
     assert command.registration.node_id == 3
     command.registration.journal_id = id16("new journal")

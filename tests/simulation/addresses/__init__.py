@@ -56,7 +56,7 @@ def run_with_moving_voters(seed: int) -> Result:
     return world.run(seed, plan, options=options)
 
 
-def run_with_voters_moving_during_an_admission(seed: int) -> Result:
+def run_with_voters_moving_during_a_promotion(seed: int) -> Result:
     """Run a world in which a voter loses its journal, and the others get new addresses before it is admitted again.
 
     For consensus it is an observer meanwhile. It cannot find the voters, so the controller must look for it.

@@ -11,7 +11,7 @@ from penstock.raft.callee import HEADER, Callee, CalleeMismatch
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import RaftTransport
 from tests.mutation import Edit, Mutant, failures
-from tests.simulation.addresses import run, run_with_moving_voters, run_with_voters_moving_during_an_admission
+from tests.simulation.addresses import run, run_with_moving_voters, run_with_voters_moving_during_a_promotion
 from tests.simulation.cluster import strangers
 
 _mutant = partial(Mutant, worlds=failures(run), budget=800)
@@ -66,9 +66,9 @@ MUTANTS = [
     _mutant(
         "lost voters",
         "addresses",
-        "a voter that waits for its admission while the controller moves is not looked for",
+        "a voter that waits for its promotion while the controller moves is not looked for",
         (Edit(peers, "lost_nodes", "if node.fenced}", "if node.fenced and not node.voter}"),),
-        worlds=failures(run_with_voters_moving_during_an_admission),
+        worlds=failures(run_with_voters_moving_during_a_promotion),
         budget=10,
     ),
     _mutant(

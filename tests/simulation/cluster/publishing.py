@@ -10,7 +10,7 @@ from unittest import mock
 from penstock.internal.v1.forward_pb2 import ForwardPublishRequest
 from penstock.node.services.records import publish_delivery
 from penstock.node.services.records.publish import PublishHandler
-from penstock.node.services.records.publish_admission import PublishAdmissions
+from penstock.node.services.records.publish_fast_path import PublishFastPath
 from penstock.node.services.records.publish_forwarded import ForwardedBatchHandler
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import REUSED_REQUEST_ID, PenstockError
@@ -193,7 +193,7 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
     nearly always left before it could hear what has become of its partitions.
     """
     batch_of, forward_request = publish_delivery.batch_of, publish_delivery._forward_request
-    make, start, take = PublishHandler.__init__, ForwardedBatchHandler.start_forwarded, PublishAdmissions.take
+    make, start, take = PublishHandler.__init__, ForwardedBatchHandler.start_forwarded, PublishFastPath.take
     limit_s = scheduler.rng("publish limit").choice(LIMITS_S)
 
     def host() -> str:
@@ -218,10 +218,10 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
 
         return call
 
-    def note_and_take(admissions: PublishAdmissions, calls: list[Any]) -> None:
+    def note_and_take(fast_path: PublishFastPath, calls: list[Any]) -> None:
         for call in calls:
             call.on_end = opened(pb.PublishRequest.FromString(call.message))
-        take(admissions, calls)
+        take(fast_path, calls)
 
     def note_and_start(handler: ForwardedBatchHandler, data: bytes, timeout_s: float, answer: Any) -> Any:
         ended = opened(ForwardPublishRequest.FromString(data).publish)
@@ -246,7 +246,7 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         mock.patch.object(PublishHandler, "publish", handled(PublishHandler.publish)),
         mock.patch.object(ForwardedBatchHandler, "append_here", handled(ForwardedBatchHandler.append_here)),
         mock.patch.object(ForwardedBatchHandler, "start_forwarded", note_and_start),
-        mock.patch.object(PublishAdmissions, "take", note_and_take),
+        mock.patch.object(PublishFastPath, "take", note_and_take),
         mock.patch.object(publish_delivery, "batch_of", note_and_build),
         mock.patch.object(publish_delivery, "_forward_request", note_and_forward),
     ):

@@ -15,7 +15,7 @@ from penstock.node.services.records import (
     request_batches,
     shared_batches,
 )
-from penstock.node.services.records.publish_admission import _AdmittedCall
+from penstock.node.services.records.publish_fast_path import _FastCall
 from penstock.node.services.records.shared_batches import PublishBatchAccumulator
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -60,7 +60,9 @@ class _BatchOfAll(shared_batches.PublishBatch):
 
 
 def _only_stops_listening(call):
-    call._listed = SimpleNamespace(admission=call._listed.admission, respond=lambda _: None, refuse=lambda *_: None)
+    call._listed = SimpleNamespace(
+        authorization=call._listed.authorization, respond=lambda _: None, refuse=lambda *_: None
+    )
 
 
 def _any_timestamp_shares(request, _records, size):
@@ -99,7 +101,7 @@ MUTANTS = (
         "Publish",
         "the records of a call in a list are sent although its client has cancelled it",
         100,
-        ((_AdmittedCall, "on_leave", _only_stops_listening),),
+        ((_FastCall, "on_leave", _only_stops_listening),),
     ),
     _mutant(
         "who leaves takes its offsets along",

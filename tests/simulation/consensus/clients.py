@@ -1,13 +1,13 @@
 """Those who use a world: clients that submit commands, and the operator that changes who votes.
 
-The admission of a voter with a new journal takes the product's own steps (`node.controller.admission`).
+The promotion of a voter with a new journal takes the product's own steps (`voter_changes.py`).
 """
 
 import dataclasses
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from penstock.node.cluster.controller.voter_changes import RecordVoterAdded, RemoveVoter, next_admission_step
+from penstock.node.cluster.controller.voter_changes import RecordVoterAdded, RemoveVoter, next_promotion_step
 from penstock.raft.machine import COMMAND, DEFINITE, MEMBERSHIP, CommandSubmission, LeadershipTransfer
 from penstock.raft.membership import Voter, VoterSetChange
 from penstock.raft.metadata.image import EMPTY_IMAGE, Address, NodeInfo
@@ -127,7 +127,7 @@ class Operator:
         self._submit(leader, VoterSetChange(not present, Voter(node.id, f"n{node.id}", journal_id)))
 
     def admit(self) -> None:
-        """Take the next step of admission; come again until it is done."""
+        """Take the next step of promotion; come again until it is done."""
         world = self._world
         if world.outstanding is not None:
             self._take_step()
@@ -140,7 +140,7 @@ class Operator:
             return
         nodes = {node.id: self._info(node, may_vote=node is not outstanding) for node in world.nodes.values()}
         voters = {voter.node_id: voter.journal_id for voter in leader.membership.voters}
-        step = next_admission_step(dataclasses.replace(EMPTY_IMAGE, nodes=nodes), voters)
+        step = next_promotion_step(dataclasses.replace(EMPTY_IMAGE, nodes=nodes), voters)
         if step is None:
             return
         if isinstance(
@@ -161,7 +161,7 @@ class Operator:
             self._submit(leader, VoterSetChange(adding=True, voter=voter), self._on_step)
 
     def _on_step(self, change: VoterSetChange, result: tuple[int, bytes] | None) -> None:
-        """The step was taken, or not; once the addition is committed the admission is noted, and over."""
+        """The step was taken, or not; once the addition is committed the promotion is noted, and over."""
         world = self._world
         self._waits_until = 0.0
         if result is None:

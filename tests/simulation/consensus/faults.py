@@ -99,7 +99,7 @@ class Faults:
             world.lose(node, silently=False)
             node.wipe()
             world.outstanding = node
-            world.watch_admission()
+            world.watch_promotion()
 
     def found(self, node: Node) -> None:
         """The disk that was lost is found, and put back although the node was admitted with another one."""
@@ -108,7 +108,7 @@ class Faults:
             world.lose(node, silently=False)
             node.disk, node.former = node.former, node.disk
             world.outstanding = node
-            world.watch_admission()
+            world.watch_promotion()
 
     # --- links -------------------------------------------------------------------------------------------------------
 

@@ -145,7 +145,7 @@ class World:
             node.stop()
             self.network.lose_node(node.id, silently=silently, keeps=node.generation % 2 == 0)
 
-    def watch_admission(self) -> None:
+    def watch_promotion(self) -> None:
         """Let the operator see to the node whose journal is new."""
         self.at(self.now + 0.1, self.operator.admit)
 

@@ -117,11 +117,11 @@ class ServerCall:
         return self._metadata
 
     @property
-    def admission(self) -> Any:
-        return self._connection.admitted.get((self.method, tuple(self._metadata or ())), (None,))[0]
+    def authorization(self) -> Any:
+        return self._connection.authorized.get((self.method, tuple(self._metadata or ())), (None,))[0]
 
-    def admit_more(self, admission: Any) -> None:
-        self._connection.admitted[self.method, tuple(self._metadata or ())] = admission, self._trailing
+    def cache_authorization(self, authorization: Any) -> None:
+        self._connection.authorized[self.method, tuple(self._metadata or ())] = authorization, self._trailing
 
     def set_code(self, code: grpc.StatusCode) -> None:
         self._code = code

@@ -11,11 +11,11 @@ from tests.simulation.kernel.rpc_wire import STATUS
 
 
 class ListedCall:
-    """A unary call whose method and metadata a handler has admitted on its connection."""
+    """A unary call whose method and metadata a handler has authorized on its connection."""
 
-    def __init__(self, connection, frame, admission, trailers):
+    def __init__(self, connection, frame, authorization, trailers):
         _, self._number, _, _, timeout, self.message = self._frame = frame
-        self._connection, self._trailers, self.admission = connection, trailers, admission
+        self._connection, self._trailers, self.authorization = connection, trailers, authorization
         self.deadline_s = math.inf if timeout is None else connection.loop.time() + timeout
         self.on_leave = None
         self.on_end = lambda: None
@@ -72,6 +72,6 @@ class CallLists:
         lists, arrived, self._arrived = {}, self._arrived, []
         for call in arrived:
             if not call.is_over:
-                lists.setdefault(call.admission.take, []).append(call)
+                lists.setdefault(call.authorization.take, []).append(call)
         for take, calls in lists.items():
             take(calls)

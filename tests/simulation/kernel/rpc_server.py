@@ -4,8 +4,8 @@ As grpc.aio 1.85 does (tried on loopback): an exception that escapes a handler i
 a call whose client cancels, goes or runs out of time has its write fail with ExecuteBatchError, its read give EOF and
 then its handler's task cancelled, in this order; a handler that is cancelled by its own side ends without a word, so
 that the client waits on; `stop` cancels what is left with UNAVAILABLE "Cancelling all calls".
-Unlike it: what the interceptors answer is asked once for each method. And a handler may admit further calls, as at a
-node's own server (rpc_lists).
+Unlike it: what the interceptors answer is asked once for each method. And a handler may authorize further calls, as at
+a node's own server (rpc_lists).
 """
 
 import asyncio
@@ -56,8 +56,8 @@ class ServerConnection:
         self.wire = Wire(end, loop, server.keepalive, lambda: bool(self.calls or self.listed))
         self.calls: dict[int, ServerCall] = {}
         self.listed: dict[int, ListedCall] = {}
-        self.admitted: dict[tuple[Any, ...], tuple[Any, tuple[Any, ...]]] = {}
-        """By method and metadata: the admission, and the trailers of its calls."""
+        self.authorized: dict[tuple[Any, ...], tuple[Any, tuple[Any, ...]]] = {}
+        """By method and metadata: the authorization, and the trailers of its calls."""
         self.deadlines = Deadlines(loop)
         self.wire.open(self._take, self._lost)
         loop.call_soon(self.wire.send, (SETTINGS, 0))
@@ -68,11 +68,11 @@ class ServerConnection:
             if self.server.is_stopping:
                 self.wire.send((STATUS, number, grpc.StatusCode.UNAVAILABLE, "GOAWAY received", (), None))
                 return
-            admitted = self.admitted.get((frame[2], tuple(frame[3] or ()))) if self.admitted else None
-            if admitted is None or frame[5] is None:
+            authorized = self.authorized.get((frame[2], tuple(frame[3] or ()))) if self.authorized else None
+            if authorized is None or frame[5] is None:
                 self.serve(frame)
             else:
-                self.listed[number] = ListedCall(self, frame, *admitted)
+                self.listed[number] = ListedCall(self, frame, *authorized)
                 self.server.lists.add(self.listed[number], self.loop)
             return
         if kind == RESET and number in self.listed:

@@ -75,7 +75,7 @@ MUTANTS = [
         "a late leave counts",
         "46",
         "a stuck leave removes a member that has joined again by another connection",
-        (KafkaGroupMembers, "check_present", "not member.order.admits(connection.id)", "False"),
+        (KafkaGroupMembers, "check_present", "not member.order.accepts(connection.id)", "False"),
         first_seed=406,
     ),
     _mutant(
@@ -89,7 +89,7 @@ MUTANTS = [
         "no way to drop partitions",
         "members",
         "a member that has dropped its id and kept its partitions is refused for ever",
-        (classic_apis, "_before_admission", "_names_partitions(protocol)", "False"),
+        (classic_apis, "_before_joining", "_names_partitions(protocol)", "False"),
         first_seed=212,
     ),
     _mutant(

@@ -56,7 +56,7 @@ MUTANTS = (
         "46 what it said counts after it was told more", "I1", ConsumerMember, "on_heartbeat", _goes_on_counting, 25
     ),
     _mutant("46 a repeat counts as finished", "I1", ConsumerMember, "_narrowed", _names_all, 37),
-    _mutant("46 late requests count", "I1", StaleConnectionFence, "admits", lambda *_: True, 450),
+    _mutant("46 late requests count", "I1", StaleConnectionFence, "accepts", lambda *_: True, 450),
     _mutant("a heartbeat never calls for a JoinGroup", "I7", ClassicMember, "is_settled", lambda *_: True, 1),
     _mutant("a new coordinator takes every member for told", "I7", reconciliation, "was_told", lambda *_: True, 120),
 )

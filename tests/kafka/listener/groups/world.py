@@ -18,7 +18,7 @@ from penstock.node.kafka.groups.reconciliation import (
     attach,
     begin_join,
     generation_of,
-    is_admitted,
+    has_joined,
     release,
     view_of,
 )
@@ -109,7 +109,7 @@ class KafkaWorld(GroupWorld):
 
     def _answer(self, client: KafkaClient, request: Request, term: CoordinatorTerm) -> object:
         side = self.sides.get((term.place, request.member_id))
-        if side is not None and request.kind != "beat" and not side.order.admits(request.connection):
+        if side is not None and request.kind != "beat" and not side.order.accepts(request.connection):
             raise VoidError
         if request.kind == "join":
             return self._join(client, request, term)
@@ -147,7 +147,7 @@ class KafkaWorld(GroupWorld):
         order = self._side(term, request.member_id).order
         side = self._side(term, request.member_id, new=not joins_again)
         side.order = order
-        order.admits(request.connection)
+        order.accepts(request.connection)
         before = self._revoked(client, term)
         joining = self._joining(request, term)
         if request.kind == "consumer":
@@ -171,7 +171,7 @@ class KafkaWorld(GroupWorld):
         if request.began_ms is None:
             self._begin(client, request, term)
         self._check_open(term, request.member_id)
-        if not is_admitted(term.core, request.wanted):
+        if not has_joined(term.core, request.wanted):
             return WAITS
         side, view = self._side(term, request.member_id), view_of(term.core, request.member_id, self.now_ms)
         if view is None:
@@ -190,7 +190,7 @@ class KafkaWorld(GroupWorld):
         if request.began_ms is None:
             self._begin(client, request, term)
         self._check_open(term, request.member_id)
-        if not is_admitted(term.core, request.wanted):
+        if not has_joined(term.core, request.wanted):
             return WAITS
         return self._consumer_beat(client, request, term, self._side(term, request.member_id))
 

@@ -7,7 +7,7 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import ELECTIONS_PER_COMMAND, resignation
-from penstock.node.cluster.controller.voter_changes import AddVoter, RecordVoterAdded, RemoveVoter, next_admission_step
+from penstock.node.cluster.controller.voter_changes import AddVoter, RecordVoterAdded, RemoveVoter, next_promotion_step
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import SUPPORTED_LEVEL, encode
@@ -412,26 +412,26 @@ def test_rule_27_a_voter_that_the_configuration_has_is_not_removed_because_the_n
     world = World.with_nodes(3)
     node = replace(world.image.nodes[3], may_vote=False, journal_id=b"new")
     world.image = replace(world.image, nodes={**world.image.nodes, 3: node})
-    assert next_admission_step(world.image, voters(1, 2) | {3: b"new"}) == RecordVoterAdded(3, b"new")
-    assert next_admission_step(world.image, voters(1, 2) | {3: b"former"}) == RemoveVoter(3)
+    assert next_promotion_step(world.image, voters(1, 2) | {3: b"new"}) == RecordVoterAdded(3, b"new")
+    assert next_promotion_step(world.image, voters(1, 2) | {3: b"former"}) == RemoveVoter(3)
 
 
 def test_rule_27_a_voter_is_not_removed_while_another_voter_is_down() -> None:
     world = World.with_nodes(3)
     node = world.image.nodes[3]
     world.image = replace(world.image, nodes={**world.image.nodes, 3: replace(node, may_vote=False)})
-    assert next_admission_step(world.image, voters(1, 2, 3)) == RemoveVoter(3)
-    assert next_admission_step(world.image, voters(1, 2)) == AddVoter(3, "node3:9092", node.journal_id)
+    assert next_promotion_step(world.image, voters(1, 2, 3)) == RemoveVoter(3)
+    assert next_promotion_step(world.image, voters(1, 2)) == AddVoter(3, "node3:9092", node.journal_id)
     world.fence(2)
-    assert next_admission_step(world.image, voters(1, 2, 3)) is None
+    assert next_promotion_step(world.image, voters(1, 2, 3)) is None
     world.register(2)
     world.fence(3)
-    assert next_admission_step(world.image, voters(1, 2, 3)) is None
+    assert next_promotion_step(world.image, voters(1, 2, 3)) is None
 
 
 def test_rule_27_who_may_vote_or_is_no_voter_is_left_alone() -> None:
     world = World.with_nodes(3)
-    assert next_admission_step(world.image, voters(1, 2, 3)) is None
+    assert next_promotion_step(world.image, voters(1, 2, 3)) is None
     node = replace(world.image.nodes[3], may_vote=False, voter=False)
     world.image = replace(world.image, nodes={**world.image.nodes, 3: node})
-    assert next_admission_step(world.image, voters(1, 2)) is None
+    assert next_promotion_step(world.image, voters(1, 2)) is None

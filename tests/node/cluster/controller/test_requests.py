@@ -655,7 +655,7 @@ async def test_rule_27_a_voter_with_a_new_journal_is_removed_and_added_before_it
 
 
 @pytest.mark.parametrize("committed", [True, False])
-async def test_rule_27_an_admission_is_noted_again_only_where_its_change_is_committed(
+async def test_rule_27_a_promotion_is_noted_again_only_where_its_change_is_committed(
     monkeypatch: pytest.MonkeyPatch, committed: bool
 ) -> None:
     """An uncommitted configuration change is lost with its leader, but a record in the metadata would have stayed."""

@@ -21,7 +21,7 @@ from penstock.node.network.loop_grpc import memory as limits
 from penstock.node.network.loop_grpc import server as server_module
 from penstock.node.network.loop_grpc.budgeted_call import OBJECT_BYTES, authenticate
 from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemory
-from penstock.node.network.loop_grpc.server import Admission
+from penstock.node.network.loop_grpc.server import SharedLimits
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
 from penstock.protocol.calls import from_call
@@ -72,7 +72,7 @@ def _checks_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:
 async def serving(memory: CallMemory, *, is_known: bool = True, most_calls: int = 10_000) -> AsyncIterator[Served]:
     server, service = new_server((Limited(),), ends.options(**ends.PATIENT), on_loop=True), ends.Service()
     shared = NodeBudget()
-    server.admit_by(Admission(shared, lambda _: is_known, memory, most_calls))
+    server.share_limits(SharedLimits(shared, lambda _: is_known, memory, most_calls))
     server.add_generic_rpc_handlers((service.handler(),))
     address = Address("127.0.0.1", server.add_insecure_port("127.0.0.1:0"))
     await server.start()
@@ -345,7 +345,7 @@ async def test_a_connection_that_ends_while_it_waits_for_a_turn_is_freed(monkeyp
     """Its unsent responses no longer count then."""
     async with serving(CallMemory(MIB, 0), is_known=False) as served, raw_client(served.address) as client:
         await settled(client)
-        turn, (connection,) = served.server.admission.budget.unauthenticated_turn, served.server.connections
+        turn, (connection,) = served.server.shared.budget.unauthenticated_turn, served.server.connections
         monkeypatch.setattr(turn, "renew_soon", lambda: None)
         turn.left_us = 0
         connection.data_received(call(1, "Late"))

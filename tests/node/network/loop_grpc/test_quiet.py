@@ -13,7 +13,7 @@ from penstock.node.network import budget
 from penstock.node.network.accepted_tls import TINY_READ_BYTES
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc.quiet import MAX_GREETING_BYTES, QuietFrames
-from penstock.node.network.loop_grpc.server import Admission, LoopServer, ServerTls
+from penstock.node.network.loop_grpc.server import LoopServer, ServerTls, SharedLimits
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
 from tests.certificates import Authority
@@ -50,7 +50,7 @@ async def port(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
     files, (number,), shared = authority.issue("node"), free_ports(1), NodeBudget(most_quiet=3)
     context.load_cert_chain(files.certificate, files.key)
     has_tls, server = request.param == "TLS", new_server((), ends.options(**ends.PATIENT), on_loop=True)
-    server.admit_by(Admission(shared, lambda _: False))
+    server.share_limits(SharedLimits(shared, lambda _: False))
     server.add_generic_rpc_handlers((ends.Service().handler(),))
     server.listen(Address("127.0.0.1", number), ServerTls(lambda: context, plaintext=False) if has_tls else None)
     await server.start()

@@ -13,7 +13,7 @@ import pytest
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc import memory as limits
 from penstock.node.network.loop_grpc.memory import CallMemory
-from penstock.node.network.loop_grpc.server import Admission
+from penstock.node.network.loop_grpc.server import SharedLimits
 from penstock.node.partitions import AppendRequest
 from penstock.node.services.records.consumer_service import SERVICE, ConsumerService
 from penstock.node.services.rpc.requests import RequestReader
@@ -61,7 +61,7 @@ async def serving(*sizes: int) -> AsyncIterator[Node]:
     locator = lone_locator(1, MetadataCache(), Replicas(), lambda: True)
     server = new_server((RequestReader(1_000),), ends.options(**ends.PATIENT), on_loop=True)
     memory = CallMemory(MIB, SUM_BYTES)
-    server.admit_by(Admission(NodeBudget(), lambda _: True, memory))
+    server.share_limits(SharedLimits(NodeBudget(), lambda _: True, memory))
     server.add_generic_rpc_handlers((ConsumerService(locator, NodeLimits()).handler(),))
     address = Address("127.0.0.1", server.add_insecure_port("127.0.0.1:0"))
     await server.start()

@@ -9,7 +9,7 @@ import pytest
 from penstock.client.consumer.fetched import FetchedBatch, FetchedKafkaBatch, fetched
 from penstock.client.records import Record, TopicPartition
 from penstock.node.partitions import AppendRequest, AppendResult
-from penstock.node.requests.validation import admit_kafka
+from penstock.node.requests.validation import validate_kafka
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import NodeLimits
@@ -38,7 +38,7 @@ def request(first: int, *, kafka: bool) -> AppendRequest:
     header, payload = header_of(message), message.SerializeToString()
     if kafka:
         content = to_kafka(payload, 3).run()
-        header, payload = admit_kafka(kafka_prefix(0, -1, len(content)) + content, TOPIC, NOW)
+        header, payload = validate_kafka(kafka_prefix(0, -1, len(content)) + content, TOPIC, NOW)
     return AppendRequest(header, payload, common_pb2.ACKS_ALL, NOW, TIMEOUT_MS)
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from penstock.node.network.budget import TURN_US, ConnectionAccount, NodeBudget
 from penstock.node.network.loop_grpc.memory import CallMemory
-from penstock.node.network.loop_grpc.server import Admission
+from penstock.node.network.loop_grpc.server import SharedLimits
 from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol import object_count
@@ -44,7 +44,7 @@ async def produce_by_iterator(requests: Any, _: Any) -> AsyncIterator[bytes]:
 async def serving(library: str, stream: Any = produce) -> AsyncIterator[grpc.aio.Channel]:
     server: Any = new_server((RequestReader(MOST_OBJECTS),), on_loop=library == "nghttp2")
     if library == "nghttp2":
-        server.admit_by(Admission(NodeBudget(), lambda _: True, CallMemory(64 << 20, 64 << 20), 100))
+        server.share_limits(SharedLimits(NodeBudget(), lambda _: True, CallMemory(64 << 20, 64 << 20), 100))
     methods = {
         "Publish": grpc.unary_unary_rpc_method_handler(publish, PublishRequest.FromString),
         "Produce": grpc.stream_stream_rpc_method_handler(stream, ProduceRequest.FromString),

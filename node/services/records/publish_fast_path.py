@@ -12,7 +12,7 @@ from penstock.node.network.loop_grpc.whole_calls import ListedCall
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import GRPC
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.admissions import MAX_OBJECTS, Admission, Admissions
+from penstock.node.services.records.fast_path import MAX_OBJECTS, CachedAuthorization, FastPath
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_calls import CallOutcome, InFlightEntry, PublishCall
 from penstock.node.services.rpc.readdressing import readdressed
@@ -32,7 +32,7 @@ class _Grant:
 
     def __init__(self, permissions: CallerPermissions) -> None:
         self.permissions = permissions
-        self.calls: dict[_AdmittedCall, None] = {}
+        self.calls: dict[_FastCall, None] = {}
 
     def on_loss(self, loss: PenstockError) -> None:
         for call in list(self.calls):
@@ -40,33 +40,33 @@ class _Grant:
             call.answer(ended_at_work(loss))
 
 
-class _AdmittedCall(PublishCall):
+class _FastCall(PublishCall):
     """A call of a list, from its check until its answer."""
 
-    __slots__ = ("_admissions", "_grant", "_listed", "_size")
+    __slots__ = ("_fast_path", "_grant", "_listed", "_size")
 
-    def __init__(self, admissions: PublishAdmissions, listed: ListedCall, grant: _Grant | None, size: int) -> None:
+    def __init__(self, fast_path: PublishFastPath, listed: ListedCall, grant: _Grant | None, size: int) -> None:
         PublishCall.__init__(self)
-        self._admissions, self._listed, self._grant, self._size = admissions, listed, grant, size
+        self._fast_path, self._listed, self._grant, self._size = fast_path, listed, grant, size
 
     def entry(self) -> InFlightEntry:
         user = "" if self._grant is None else self._grant.permissions.identity.known_user
-        return InFlightEntry(self._admissions.limit, self._size, user)
+        return InFlightEntry(self._fast_path.limit, self._size, user)
 
     def answer(self, outcome: CallOutcome) -> None:
-        self._admissions.ended(self, self._grant, self._size)
+        self._fast_path.ended(self, self._grant, self._size)
         if isinstance(outcome, PenstockError):
-            self._admissions.refuse(self._listed, outcome)
+            self._fast_path.refuse(self._listed, outcome)
         else:
             self._listed.respond(outcome.SerializeToString())
 
     def on_leave(self) -> None:
         self.leave()
-        self._admissions.ended(self, self._grant, self._size)
+        self._fast_path.ended(self, self._grant, self._size)
 
 
-class PublishAdmissions(Admissions[_Grant]):
-    """The admissions for Publish."""
+class PublishFastPath(FastPath[_Grant]):
+    """The fast path of Publish."""
 
     def __init__(
         self,
@@ -88,28 +88,28 @@ class PublishAdmissions(Admissions[_Grant]):
         publisher, now_s = self._publisher, loop_s()
         basis = None if self._quotas.measures else self._current_basis()
         alone: list[ListedCall] = []
-        behind: set[Admission[_Grant]] = set()  # their later calls must not overtake one that is served alone
+        behind: set[CachedAuthorization[_Grant]] = set()  # their later calls must not overtake one that is served alone
         for listed in calls:
-            admission = listed.admission
-            is_admitted = admission.basis is basis and now_s < admission.until_s and now_s < listed.deadline_s
-            if is_admitted and admission not in behind and (call := self._checked(listed, now_s)) is not None:
+            authorization = listed.authorization
+            is_authorized = authorization.basis is basis and now_s < authorization.until_s and now_s < listed.deadline_s
+            if is_authorized and authorization not in behind and (call := self._checked(listed, now_s)) is not None:
                 publisher.enter(call)
             else:
                 alone.append(listed)
-                behind.add(admission)
+                behind.add(authorization)
         publisher.begin()
         for listed in alone:
             listed.serve_alone()
 
-    def _checked(self, listed: ListedCall, now_s: float) -> _AdmittedCall | None:
+    def _checked(self, listed: ListedCall, now_s: float) -> _FastCall | None:
         """Return a call that counts as in progress, or None if it must be served alone."""
         size = len(listed.message)
         try:
             request = self._parse(listed.message)
-            grant = listed.admission.grants[request.topic]
+            grant = listed.authorization.grants[request.topic]
             if grant is not None and self._guard is not None and self._guard.leases.void_credentials(grant.permissions):
                 return None
-            call = _AdmittedCall(self, listed, grant, size)
+            call = _FastCall(self, listed, grant, size)
             self._publisher.divide(call, request, size, min(listed.deadline_s, now_s + self._publisher.limit_s), now_s)
         except Exception:  # noqa: BLE001  its handler meets the same error, and reports it
             return None
@@ -125,7 +125,7 @@ class PublishAdmissions(Admissions[_Grant]):
             grant.calls[call] = None
         return call
 
-    def ended(self, call: _AdmittedCall, grant: _Grant | None, size: int) -> None:
+    def ended(self, call: _FastCall, grant: _Grant | None, size: int) -> None:
         """Stop counting a call as in progress."""
         self._counters.running[_COUNTED_AS] -= 1
         self.limit.finish(call, size, is_small=True)
@@ -137,4 +137,4 @@ class PublishAdmissions(Admissions[_Grant]):
     def refuse(self, listed: ListedCall, error: PenstockError) -> None:
         """Count the error of a call, and send it."""
         self._counters.errors[*_COUNTED_AS, error.reason.name] += 1
-        listed.refuse(*end_of(readdressed(error, self._locator.image, listed.admission.listener)))
+        listed.refuse(*end_of(readdressed(error, self._locator.image, listed.authorization.listener)))

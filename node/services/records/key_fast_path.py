@@ -1,7 +1,7 @@
 """Takes the small calls of GetKeys in lists, where an earlier call has passed the interceptors for them (ADR 37).
 
 A read has no effect, so it can begin again. A call is answered here only if its round has a small, plain answer for it,
-and its admission still holds then. Every other one is served alone. Loop thread only.
+and its cached authorization still holds then. Every other one is served alone. Loop thread only.
 """
 
 from functools import partial
@@ -19,7 +19,7 @@ from penstock.node.process.counters import GRPC
 from penstock.node.requests.keys.reader import Findings, KeyReader, Scope
 from penstock.node.requests.keys.rounds import Outcome
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.admissions import MAX_OBJECTS, Admission, Admissions
+from penstock.node.services.records.fast_path import MAX_OBJECTS, CachedAuthorization, FastPath
 from penstock.v1.key_service_pb2 import GetKeysRequest
 
 METHOD = "/penstock.v1.KeyService/GetKeys"
@@ -31,8 +31,8 @@ _Group = dict[ListedCall, list[bytes]]
 """The calls of one turn for one topic that have not left, with their keys."""
 
 
-class KeyReadAdmissions(Admissions[CallerPermissions]):
-    """The admissions for GetKeys."""
+class KeyReadFastPath(FastPath[CallerPermissions]):
+    """The fast path of GetKeys."""
 
     def __init__(
         self,
@@ -47,24 +47,26 @@ class KeyReadAdmissions(Admissions[CallerPermissions]):
         self._reader, self._most_keys = reader, min(most_objects, MAX_OBJECTS)
 
     def note_size(self, request: GetKeysRequest, response: bytes, context: Any) -> None:
-        """Take a topic out of a handler's admission if its records are too large, so that none is read twice."""
-        if len(response) > MAX_BYTES and (admission := getattr(context, "admission", None)) is not None:
-            admission.grants.pop(request.topic, None)
+        """Take a topic out of a cached authorization if its records are too large, so that none is read twice."""
+        if len(response) > MAX_BYTES and (authorization := getattr(context, "authorization", None)) is not None:
+            authorization.grants.pop(request.topic, None)
 
     def take(self, calls: list[ListedCall]) -> None:
         """Let the calls of one turn join the next rounds of their topics."""
         groups: dict[tuple[str, int | None], _Group] = {}
         basis, now_s = self._valid_basis(), loop_s()
         for listed in calls:
-            admission = listed.admission
+            authorization = listed.authorization
             try:
                 request = GetKeysRequest.FromString(listed.message)
             except DecodeError:
                 listed.serve_alone()
                 continue
             topic, keys = request.topic, request.keys[:]
-            is_admitted = admission.basis is basis and now_s < admission.until_s and topic in admission.grants
-            if not (is_admitted and 0 < len(keys) <= self._most_keys):
+            is_authorized = (
+                authorization.basis is basis and now_s < authorization.until_s and topic in authorization.grants
+            )
+            if not (is_authorized and 0 < len(keys) <= self._most_keys):
                 listed.serve_alone()
                 continue
             place = topic, request.partition if request.HasField("partition") else None
@@ -88,8 +90,12 @@ class KeyReadAdmissions(Admissions[CallerPermissions]):
         findings, basis, counters = outcome.result(), self._valid_basis(), self._locator.counters
         counters.running[_COUNTED_AS] -= count
         for listed, keys in list(group.items()):
-            admission, response = listed.admission, None
-            if isinstance(findings, Findings) and admission.basis is basis and self._has_login(admission, topic):
+            authorization, response = listed.authorization, None
+            if (
+                isinstance(findings, Findings)
+                and authorization.basis is basis
+                and self._has_login(authorization, topic)
+            ):
                 response = findings.response_for(keys)
             if response is not None and len(response) <= MAX_BYTES:  # its memory is not counted
                 counters.requests[_COUNTED_AS] += 1
@@ -98,10 +104,10 @@ class KeyReadAdmissions(Admissions[CallerPermissions]):
                 listed.on_leave = None
                 listed.serve_alone()
 
-    def _has_login(self, admission: Admission[CallerPermissions], topic: str) -> bool:
+    def _has_login(self, authorization: CachedAuthorization[CallerPermissions], topic: str) -> bool:
         if self._guard is None:
             return True
-        if topic not in admission.grants:
+        if topic not in authorization.grants:
             return False
-        permissions = admission.grants[topic]
+        permissions = authorization.grants[topic]
         return permissions is None or self._guard.leases.void_credentials(permissions) is None

@@ -14,8 +14,8 @@ from penstock.node.process.counters import GRPC
 from penstock.node.requests.keys.calls import NodeCaller
 from penstock.node.requests.keys.leader_reads import READ_METHOD
 from penstock.node.requests.keys.reader import KeyReader
-from penstock.node.services.records import admissions
-from penstock.node.services.records.key_admission import KeyReadAdmissions
+from penstock.node.services.records import fast_path
+from penstock.node.services.records.key_fast_path import KeyReadFastPath
 from penstock.node.services.records.key_service import KeyService
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.quotas import QuotaEntity
@@ -24,7 +24,7 @@ from penstock.v1.key_service_pb2_grpc import KeyServiceStub
 from tests.access.provider import Provider
 from tests.nghttp2 import needs_nghttp2
 from tests.node.cluster.forwarders import forwarder_over
-from tests.node.services.records.test_publish_admission import ANN, EXPIRES_MS, LOGIN, MAY_WRITE, Node, reason_of
+from tests.node.services.records.test_publish_fast_path import ANN, EXPIRES_MS, LOGIN, MAY_WRITE, Node, reason_of
 from tests.waiting import until
 
 pytestmark = needs_nghttp2
@@ -42,7 +42,7 @@ class ReadNode(Node):
         self.may_answer, self.rounds = asyncio.Event(), 0
         self.may_answer.set()
         reader = KeyReader(locator, NodeCaller(1, forwarder_over(lambda _: None), {READ_METHOD: self._read_keys}))
-        lists = KeyReadAdmissions(reader, locator, self.quotas, self.guard, 1_000)
+        lists = KeyReadFastPath(reader, locator, self.quotas, self.guard, 1_000)
         return (KeyService(locator, reader, self, None, lists).handler(),)
 
     async def _read_keys(self, data, _):
@@ -64,7 +64,7 @@ class ReadNode(Node):
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     """Its client's first call has passed the interceptors."""
-    monkeypatch.setattr(admissions, "LIFETIME_S", 3_600)
+    monkeypatch.setattr(fast_path, "LIFETIME_S", 3_600)
     monkeypatch.setattr(whole_calls, "ARRIVAL_S", 3_600)
     node = ReadNode(Provider(tmp_path / "keys.json"))
     await node.server.start()

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.node.kafka.records.sequences import arrival_of
 from penstock.node.requests import validation
-from penstock.node.requests.validation import admit, admit_kafka, admit_unread_kafka
+from penstock.node.requests.validation import validate_batch, validate_kafka, validate_unread_kafka
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, ProducerStamp, build, header_of, seal
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.errors import PenstockError
@@ -63,9 +63,9 @@ SENT = {
 }
 
 
-def outcome(admitted: Callable[[], object]) -> object:
+def outcome(validated: Callable[[], object]) -> object:
     try:
-        return admitted()
+        return validated()
     except PenstockError as error:
         return error.reason
 
@@ -74,29 +74,31 @@ def outcome(admitted: Callable[[], object]) -> object:
 def test_they_are_treated_as_others_are(name: str) -> None:
     sent, config = SENT[name]
     whole = as_sent(sent)
-    ours = outcome(lambda: (admit(sent.SerializeToString(), topic(config), NOW)._replace(records_size=0), whole[16:]))
-    assert outcome(lambda: admit_kafka(whole, topic(config), NOW)) == ours
+    ours = outcome(
+        lambda: (validate_batch(sent.SerializeToString(), topic(config), NOW)._replace(records_size=0), whole[16:])
+    )
+    assert outcome(lambda: validate_kafka(whole, topic(config), NOW)) == ours
 
 
 def test_clients_do_not_write_internal_topics() -> None:
     with pytest.raises(PenstockError, match="internal"):
-        admit_kafka(as_sent(one()), replace(topic(COMPACT), internal=True), NOW)
+        validate_kafka(as_sent(one()), replace(topic(COMPACT), internal=True), NOW)
 
 
 def test_damaged_ones_are_told_from_malformed_ones() -> None:
     whole = as_sent(one())
     for sent, reason in ((whole[:-1] + b"x", Reason.CORRUPT_BATCH), (whole[:-1], Reason.INVALID_BATCH)):
         with pytest.raises(PenstockError) as caught:
-            admit_kafka(sent, topic(TopicConfig()), NOW)
+            validate_kafka(sent, topic(TopicConfig()), NOW)
         assert caught.value.reason is reason
 
 
 @pytest.mark.parametrize("compression", COMPRESSIONS)
 def test_keys_are_found_in_every_compression(compression: str) -> None:
     keyed = [NewRecord(b"k%d" % index * 40, b"v" * index, NOW + index * 9) for index in range(200)]
-    admit_kafka(as_sent(build(keyed, COMPRESSIONS[compression])), topic(COMPACT), NOW)
+    validate_kafka(as_sent(build(keyed, COMPRESSIONS[compression])), topic(COMPACT), NOW)
     with pytest.raises(PenstockError) as caught:
-        admit_kafka(
+        validate_kafka(
             as_sent(build([*keyed, NewRecord(None, b"v", NOW)], COMPRESSIONS[compression])), topic(COMPACT), NOW
         )
     assert (caught.value.reason, caught.value.metadata) == (Reason.KEY_REQUIRED, {"topic": "t", "record": "200"})
@@ -105,15 +107,15 @@ def test_keys_are_found_in_every_compression(compression: str) -> None:
 @pytest.mark.parametrize("config", [COMPACT, TopicConfig(key_index=True)])
 def test_a_compacted_or_indexed_topic_reads_each_batch_and_takes_smaller_ones(config: TopicConfig) -> None:
     sent = build([NewRecord(b"k", bytes(validation.MAX_COMPACTED_RECORDS_SIZE), NOW)], record_pb2.COMPRESSION_ZSTD)
-    admit_kafka(as_sent(sent), topic(TopicConfig()), NOW)
-    assert admit_unread_kafka(as_sent(sent), topic(config), NOW, lambda _: True) is None
+    validate_kafka(as_sent(sent), topic(TopicConfig()), NOW)
+    assert validate_unread_kafka(as_sent(sent), topic(config), NOW, lambda _: True) is None
     with pytest.raises(PenstockError) as caught:
-        admit_kafka(as_sent(sent), topic(config), NOW)
+        validate_kafka(as_sent(sent), topic(config), NOW)
     assert caught.value.reason is Reason.INVALID_BATCH
 
 
 def test_the_leader_stamps_them_where_the_topic_says_so() -> None:
-    header, payload = admit_kafka(as_sent(one(time_ms=5)), topic(APPENDED), NOW)
+    header, payload = validate_kafka(as_sent(one(time_ms=5)), topic(APPENDED), NOW)
     assert check_payload(payload) == header
     assert (header.base_timestamp_ms, header.max_timestamp_ms) == (5, NOW)
     assert fields_of_kafka(payload).append_time
@@ -133,7 +135,7 @@ def claiming(times: list[int], compression: str = "none", data: bytes | None = N
 @pytest.mark.parametrize("claimed", [-1, 0, NOW, NOW + 1, NOW + 10, NOW + 2 * HOUR])
 def test_the_largest_timestamp_is_that_of_the_records(compression: str, claimed: int) -> None:
     times = [NOW, NOW + 9, -1, NOW + 1]
-    header, payload = admit_kafka(claiming(times, compression, max_timestamp_ms=claimed), topic(TIMED), NOW)
+    header, payload = validate_kafka(claiming(times, compression, max_timestamp_ms=claimed), topic(TIMED), NOW)
     assert header == check_payload(payload)
     assert (header.max_timestamp_ms, payload) == (NOW + 9, claiming(times, compression)[16:])
 
@@ -143,7 +145,7 @@ def test_the_largest_timestamp_is_that_of_the_records(compression: str, claimed:
 @pytest.mark.parametrize("claimed", [-1, NOW])
 def test_the_limits_of_time_apply_to_each_record(compression: str, time_ms: int, claimed: int) -> None:
     sent = claiming([NOW, time_ms, NOW], compression, max_timestamp_ms=claimed)
-    assert outcome(lambda: admit_kafka(sent, topic(TIMED), NOW)) is Reason.INVALID_TIMESTAMP
+    assert outcome(lambda: validate_kafka(sent, topic(TIMED), NOW)) is Reason.INVALID_TIMESTAMP
 
 
 def numbered(*deltas: int, headers: bytes = b"\x00") -> bytes:
@@ -166,14 +168,14 @@ UNREADABLE = {
 @pytest.mark.parametrize("name", UNREADABLE)
 def test_records_that_would_stop_consumers_are_refused(compression: str, name: str) -> None:
     sent = claiming([NOW, NOW], compression, UNREADABLE[name])
-    assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW)) is Reason.INVALID_BATCH
+    assert outcome(lambda: validate_kafka(sent, topic(TopicConfig()), NOW)) is Reason.INVALID_BATCH
 
 
 @pytest.mark.parametrize("compression", ["none", "lz4"])
 @pytest.mark.parametrize("deltas", [(0, 0), (1, 0), (0, 7)])
 @pytest.mark.parametrize("config", [TopicConfig(), COMPACT])
 def test_records_get_the_offsets_that_their_batch_has(compression, deltas, config) -> None:
-    _, payload = admit_kafka(claiming([NOW, NOW], compression, numbered(*deltas)), topic(config), NOW)
+    _, payload = validate_kafka(claiming([NOW, NOW], compression, numbered(*deltas)), topic(config), NOW)
     assert payload == claiming([NOW, NOW], compression)[16:]
 
 
@@ -198,40 +200,40 @@ IGNORED = {
 def test_fields_that_kafka_ignores_are_cleared(name, config) -> None:
     right = claiming([NOW, NOW + 1])
     sent = with_field(right, *IGNORED[name])
-    expected = admit_kafka(right, topic(config), NOW)
-    assert admit_kafka(sent, topic(config), NOW) == expected
-    assert admit_unread_kafka(sent, topic(config), NOW, lambda _: True) in (expected, None)
+    expected = validate_kafka(right, topic(config), NOW)
+    assert validate_kafka(sent, topic(config), NOW) == expected
+    assert validate_unread_kafka(sent, topic(config), NOW, lambda _: True) in (expected, None)
     assert arrival_of("t", 0, sent, 1) is None
 
 
 def test_a_topic_with_append_times_refuses_a_batch_that_claims_to_have_one() -> None:
     sent = with_field(claiming([NOW]), *IGNORED["append time"])
-    assert outcome(lambda: admit_kafka(sent, topic(APPENDED), NOW)) is Reason.INVALID_TIMESTAMP
+    assert outcome(lambda: validate_kafka(sent, topic(APPENDED), NOW)) is Reason.INVALID_TIMESTAMP
 
 
 @pytest.mark.parametrize("name", IGNORED)
 def test_clearing_such_fields_hides_no_other_fault(name) -> None:
     sent = with_field(claiming([NOW, NOW + 1]), *IGNORED[name])
     damaged, miscounted = sent[:-1] + b"\x01", with_field(sent, 23, ">i", 5)
-    assert outcome(lambda: admit_kafka(damaged, topic(TopicConfig()), NOW)) is Reason.CORRUPT_BATCH
+    assert outcome(lambda: validate_kafka(damaged, topic(TopicConfig()), NOW)) is Reason.CORRUPT_BATCH
     for wrong in (miscounted, sent[:-1], sent + sent, sent[:40]):
-        assert outcome(lambda wrong=wrong: admit_kafka(wrong, topic(TopicConfig()), NOW)) is Reason.INVALID_BATCH
+        assert outcome(lambda wrong=wrong: validate_kafka(wrong, topic(TopicConfig()), NOW)) is Reason.INVALID_BATCH
 
 
 def test_decompression_is_limited() -> None:
     sent = as_sent(build([NewRecord(b"k", bytes(validation.UNPACKED_IN_LOOP_BYTES), NOW)], record_pb2.COMPRESSION_ZSTD))
-    admit_kafka(sent, topic(TopicConfig()), NOW)
-    assert outcome(lambda: admit_kafka(sent, topic(TopicConfig()), NOW, in_loop=True)) is Reason.INVALID_BATCH
+    validate_kafka(sent, topic(TopicConfig()), NOW)
+    assert outcome(lambda: validate_kafka(sent, topic(TopicConfig()), NOW, in_loop=True)) is Reason.INVALID_BATCH
 
 
 def test_an_uncompressed_batch_is_never_believed() -> None:
-    assert admit_unread_kafka(claiming([NOW, NOW + 9]), topic(TopicConfig()), NOW, lambda _: True) is None
+    assert validate_unread_kafka(claiming([NOW, NOW + 9]), topic(TopicConfig()), NOW, lambda _: True) is None
 
 
 @pytest.mark.parametrize("config", [TopicConfig(), TIMED, APPENDED])
 @pytest.mark.parametrize("claimed", [-1, NOW - 1, NOW + 9, NOW + 2 * HOUR])
 def test_the_quick_check_believes_no_header_that_gives_a_reason_for_doubt(config, claimed) -> None:
     sent = claiming([NOW, NOW + 9], "snappy", max_timestamp_ms=claimed)
-    quick = admit_unread_kafka(sent, topic(config), NOW, lambda _: True)
-    assert quick in (None, admit_kafka(sent, topic(config), NOW))
+    quick = validate_unread_kafka(sent, topic(config), NOW, lambda _: True)
+    assert quick in (None, validate_kafka(sent, topic(config), NOW))
     assert quick or claimed != NOW + 9 or config is TIMED

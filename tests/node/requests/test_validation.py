@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from penstock.node.requests.validation import admit, check_records, check_transactions
+from penstock.node.requests.validation import check_records, check_transactions, validate_batch
 from penstock.protocol.batch import (
     NOT_STAMPED,
     BatchHeader,
@@ -42,18 +42,18 @@ def batch(*stamps: int, key: bytes | None = b"k") -> record_pb2.RecordBatch:
 
 def refusal(sent: record_pb2.RecordBatch, config: TopicConfig) -> PenstockError:
     with pytest.raises(PenstockError) as caught:
-        admit(sent.SerializeToString(), topic(config), NOW)
+        validate_batch(sent.SerializeToString(), topic(config), NOW)
     assert caught.value.reason.outcome is Outcome.DEFINITE
     return caught.value
 
 
 def taken(sent: record_pb2.RecordBatch, config: TopicConfig) -> bool:
-    return admit(sent.SerializeToString(), topic(config), NOW) == header_of(sent)
+    return validate_batch(sent.SerializeToString(), topic(config), NOW) == header_of(sent)
 
 
 def test_a_topic_that_is_being_restored_takes_no_records_of_producers_yet() -> None:
     with pytest.raises(PenstockError, match="is being restored from backup 'b'") as caught:
-        admit(batch().SerializeToString(), topic(TopicConfig(restoring="b")), NOW)
+        validate_batch(batch().SerializeToString(), topic(TopicConfig(restoring="b")), NOW)
     assert caught.value.reason.outcome is Outcome.RETRIABLE
 
 
@@ -74,7 +74,10 @@ def test_clients_do_not_write_internal_topics() -> None:
     internal = replace(topic(COMPACT), internal=True)
     produced = batch().SerializeToString()
     published = [producer_service_pb2.PublishRecord(key=b"k")]
-    for refused in (lambda: admit(produced, internal, NOW), lambda: check_records(internal, published, lambda: NOW)):
+    for refused in (
+        lambda: validate_batch(produced, internal, NOW),
+        lambda: check_records(internal, published, lambda: NOW),
+    ):
         with pytest.raises(PenstockError, match="internal") as caught:
             refused()
         assert caught.value.reason is Reason.INVALID_ARGUMENT

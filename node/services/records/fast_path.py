@@ -1,8 +1,8 @@
 """Remembers what the interceptors have decided for a small call, so that further ones need no handler (ADR 37).
 
-The callee, the login, the rights and the quotas are checked by the interceptors alone. An admission remembers that
-they have let a call with some headers, on some connection, use some topics at once. It holds only while nothing has
-changed on which they decide. Whatever is not certain is left to them: the call is served alone. Loop thread only.
+The callee, the login, the rights and the quotas are checked by the interceptors alone. A cached authorization says
+that they have let a call with some headers, on some connection, use some topics at once. It holds only while nothing
+has changed on which they decide. Whatever is not certain is left to them: the call is served alone. Loop thread only.
 """
 
 from abc import ABC, abstractmethod
@@ -26,7 +26,7 @@ LIFETIME_S = 10.0
 MAX_OBJECTS = 32
 """The most records, headers or keys of a call in a list. The memory and time for more are counted for each call."""
 MAX_TOPICS = 64
-"""The most topics of an admission."""
+"""The most topics of a cached authorization."""
 
 
 class _Basis(NamedTuple):
@@ -36,7 +36,7 @@ class _Basis(NamedTuple):
     keys_version: int
 
 
-class Admission[Grant]:
+class CachedAuthorization[Grant]:
     """What was decided for some headers on a connection."""
 
     __slots__ = ("basis", "grants", "listener", "take", "until_s")
@@ -45,11 +45,11 @@ class Admission[Grant]:
         self.take, self.basis = take, basis
         self.until_s, self.listener = loop_s() + LIFETIME_S, LISTENER.get()
         self.grants: dict[str, Grant | None] = {}
-        """By the names of the admitted topics. None without access control."""
+        """By the names of the authorized topics. None without access control."""
 
 
-class Admissions[Grant](ABC):
-    """The admissions of all connections of a node, for one method whose requests name a topic."""
+class FastPath[Grant](ABC):
+    """The fast path of one method whose requests name a topic, for all connections of a node."""
 
     def __init__(
         self,
@@ -69,17 +69,17 @@ class Admissions[Grant](ABC):
     def take(self, calls: list[ListedCall]) -> None:
         """Take the calls of one turn of the event loop."""
 
-    def admit(self, request: Any, context: Any) -> None:
-        """Admit further calls like one that has just passed the interceptors, if its server can take them in lists."""
-        if not hasattr(context, "admit_more") or self._quotas.measures or self._has_quota(context):
+    def authorize_further(self, request: Any, context: Any) -> None:
+        """Authorize further calls like one that has just passed the interceptors, if its server can list them."""
+        if not hasattr(context, "cache_authorization") or self._quotas.measures or self._has_quota(context):
             return
-        admission, basis, identity = context.admission, self._current_basis(), PERMISSIONS.get().identity
+        cached, basis, identity = context.authorization, self._current_basis(), PERMISSIONS.get().identity
         if identity.method == "jwt" and identity.keys_version != basis.keys_version:  # its request came slowly
             return
-        if admission is None or admission.basis is not basis or admission.until_s <= loop_s():
-            context.admit_more(admission := Admission(self._take, basis))
-        if request.topic in self._locator.image.topic_ids and len(admission.grants) < MAX_TOPICS:
-            admission.grants.setdefault(request.topic, self._grant(request))
+        if cached is None or cached.basis is not basis or cached.until_s <= loop_s():
+            context.cache_authorization(cached := CachedAuthorization(self._take, basis))
+        if request.topic in self._locator.image.topic_ids and len(cached.grants) < MAX_TOPICS:
+            cached.grants.setdefault(request.topic, self._grant(request))
 
     def _has_quota(self, context: Any) -> bool:
         """Whether the caller has a quota, or had one for which this call has waited."""

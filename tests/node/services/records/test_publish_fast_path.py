@@ -27,14 +27,14 @@ from penstock.node.network import in_flight_limit
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc import budgeted_call, whole_calls
 from penstock.node.network.loop_grpc.memory import CallMemory
-from penstock.node.network.loop_grpc.server import Admission
+from penstock.node.network.loop_grpc.server import SharedLimits
 from penstock.node.partitions import AppendResult
 from penstock.node.process.clock import wall_ms
 from penstock.node.process.counters import GRPC
-from penstock.node.services.records import admissions
+from penstock.node.services.records import fast_path
 from penstock.node.services.records.producer_service import ProducerService
 from penstock.node.services.records.publish import PublishHandler
-from penstock.node.services.records.publish_admission import METHOD, PublishAdmissions
+from penstock.node.services.records.publish_fast_path import METHOD, PublishFastPath
 from penstock.node.services.rpc.callee_check import ClientCalleeCheckInterceptor
 from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.server import new_server
@@ -90,7 +90,7 @@ class Node:
         logins = Authenticator(lambda: self.image.access, lambda _: None, self.now_ms, web_tokens)
         self.guard = AccessGuard(logins, authorizer, NoAuditLog(), AccessLeases(authorizer, self.now_ms))
         self.publisher = PublishHandler(1, locator, forwarder_over(lambda _: None), limits)
-        admitting = PublishAdmissions(self.publisher, locator, self.quotas, self.guard, limits.request_objects)
+        publish_path = PublishFastPath(self.publisher, locator, self.quotas, self.guard, limits.request_objects)
         interceptors = (
             GrpcRequestCounter(self.counters),
             ClientCalleeCheckInterceptor(self._callee),
@@ -100,8 +100,8 @@ class Node:
             QuotaInterceptor(self.quotas),
         )
         self.server, self.memory = new_server(interceptors, on_loop=True), CallMemory(8 << 20, 8 << 20)
-        self.server.admit_by(Admission(NodeBudget(), lambda _: False, self.memory))
-        service = ProducerService(locator, self.publisher, None, limits, self.quotas, admitting)
+        self.server.share_limits(SharedLimits(NodeBudget(), lambda _: False, self.memory))
+        service = ProducerService(locator, self.publisher, None, limits, self.quotas, publish_path)
         self.server.add_generic_rpc_handlers((service.handler(), *self.other_handlers(locator)))
         self.address = Address("127.0.0.1", self.server.add_insecure_port("127.0.0.1:0"))
 
@@ -144,7 +144,7 @@ class Node:
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     """Its client's first call, to the topic a, has passed the interceptors."""
-    monkeypatch.setattr(admissions, "LIFETIME_S", 3_600)
+    monkeypatch.setattr(fast_path, "LIFETIME_S", 3_600)
     monkeypatch.setattr(whole_calls, "ARRIVAL_S", 3_600)
     node = Node(Provider(tmp_path / "keys.json"))
     await node.server.start()
@@ -170,7 +170,7 @@ async def test_later_calls_need_no_handlers_and_have_their_own_offsets(node):
     assert (node.handled, node.counters.requests[GRPC, "Publish"]) == (1, 51)
 
 
-async def test_an_admission_is_for_one_topic_and_one_set_of_headers(node):
+async def test_an_authorization_is_for_one_topic_and_one_set_of_headers(node):
     assert await reason_of(node.call(topic="c")) is Reason.ACCESS_DENIED
     assert await reason_of(node.call(topic="c")) is Reason.ACCESS_DENIED
     assert await reason_of(node.call(metadata=())) is Reason.UNAUTHENTICATED
@@ -250,7 +250,7 @@ async def test_a_measurement_of_usage_sees_each_call(node):
 
 
 async def test_a_caller_logs_in_again_after_a_while(node, monkeypatch):
-    monkeypatch.setattr(admissions, "LIFETIME_S", 0)
+    monkeypatch.setattr(fast_path, "LIFETIME_S", 0)
     node.change()
     for _ in range(3):
         await node.call()
@@ -318,7 +318,7 @@ REQUEST = pb.PublishRequest(topic="a", records=[{"value": b"raw"}]).SerializeToS
 
 
 @contextlib.asynccontextmanager
-async def admitted_client(node):
+async def authorized_client(node):
     async with ends.raw_client(node.address) as client:
         client.writer.write(ends.call(1, "", ends.message(REQUEST), HEADERS))
         await client.next(ends.DATA)
@@ -334,7 +334,7 @@ async def until_ended(client, stream):
 
 
 async def test_a_request_may_come_in_pieces(node):
-    async with admitted_client(node) as client:
+    async with authorized_client(node) as client:
         client.writer.write(ends.call(3, "", None, HEADERS))
         for byte in ends.message(REQUEST):
             client.writer.write(ends.frame(ends.DATA, bytes([byte]), 0, 3))
@@ -357,7 +357,7 @@ async def test_a_request_may_come_in_pieces(node):
     ids=["compressed", "many records", "two requests", "cut off", "no request of Publish", "empty"],
 )
 async def test_an_unusual_request_gets_a_handler(node, data, appended):
-    async with admitted_client(node) as client:
+    async with authorized_client(node) as client:
         client.writer.write(ends.call(3, "", data, HEADERS))
         await until_ended(client, 3)
     assert (node.handled, node.log) == (3, [b"raw"] * appended)
@@ -369,7 +369,7 @@ async def test_a_large_request_gets_a_handler(node):
 
 
 async def test_a_request_that_does_not_come_gets_a_handler_which_watches_it(node):
-    async with admitted_client(node) as client:
+    async with authorized_client(node) as client:
         client.writer.write(ends.call(3, "", None, HEADERS) + ends.frame(ends.DATA, ends.message(REQUEST)[:7], 0, 3))
         await client.round_trip()
         node.server.whole_calls._check_arrivals()
@@ -380,14 +380,14 @@ async def test_a_request_that_does_not_come_gets_a_handler_which_watches_it(node
 
 
 async def test_a_call_that_is_reset_as_it_arrives_has_no_effect(node):
-    async with admitted_client(node) as client:
+    async with authorized_client(node) as client:
         client.writer.write(ends.call(3, "", ends.message(REQUEST), HEADERS) + ends.reset(3))
         assert [await client.round_trip() for _ in range(2)] == [True, True]
     assert node.log == []
 
 
 async def test_the_node_ends_a_call_at_its_deadline_and_does_not_send_it(node):
-    async with admitted_client(node) as client:
+    async with authorized_client(node) as client:
         node.holds = True
         client.writer.write(ends.call(3, "", ends.message(REQUEST), HEADERS))
         await node.running(1)
@@ -404,13 +404,13 @@ async def test_the_node_ends_a_call_at_its_deadline_and_does_not_send_it(node):
 async def test_no_call_overtakes_an_earlier_one_that_gets_a_handler(node, unusual):
     records = [{"value": b"1"}, {"value": b"2"} | unusual, {"value": b"3"}]
     requests = [ends.message(pb.PublishRequest(topic="a", records=[one]).SerializeToString()) for one in records]
-    async with admitted_client(node) as client:
+    async with authorized_client(node) as client:
         client.writer.write(b"".join(ends.call(3 + 2 * at, "", data, HEADERS) for at, data in enumerate(requests)))
         await until(lambda: len(node.log) == 3, what="all are appended")
     assert node.log == [one["value"] for one in records]
 
 
-async def test_a_login_with_a_key_that_is_removed_while_its_request_comes_admits_no_other_call(node):
+async def test_a_login_with_a_key_that_is_removed_while_its_request_comes_authorizes_no_other_call(node):
     headers = HEADERS | {"authorization": f"Bearer {node.provider.issue('ann')}"}
     async with ends.raw_client(node.address) as client:
         client.writer.write(ends.call(1, "", None, headers))
