@@ -24,7 +24,7 @@ So a replica that is filled from this log ends with the producer's latest epoch.
 
 Batches of different leader epochs are never merged, so epochs keep their bounds. Nor are Kafka batches merged with
 others. A batch that the log remembers for an idempotent producer keeps its offsets and its producer fields. So a
-replica that is filled from this log knows the producer too. Such a batch is called pinned.
+replica that is filled from this log knows the producer too. Such a batch is called remembered.
 
 A row is a batch as it is stored. A step replaces a range of batches. A log's data id (`data`) prefixes its keys.
 
@@ -173,7 +173,7 @@ class StoredBatchRow(NamedTuple):
     batch: LogBatch
     position: int  # the size of the log's earlier batches
     tombstones_since_ms: int  # when a compaction first found its tombstones to be the latest, or NO_TIME
-    pinned: bool
+    remembered: bool
     """Whether the batch is among its producer's latest, which the log remembers to detect duplicates."""
     aborted: bool = False
     """Whether the batch is part of an aborted transaction."""
@@ -288,7 +288,7 @@ class BatchRewriter:
         if batch.header.transactional:
             self._transactional.setdefault(batch.header.producer_id, False)
         if batch.header.record_count == 0 or row.aborted:
-            if self._merge.rows or row.pinned:
+            if self._merge.rows or row.remembered:
                 yield from self._join(row, [], 0)
             else:
                 self._merge = _BatchMerge([row])
@@ -413,7 +413,7 @@ class BatchRewriter:
     def _absorbs(self, row: StoredBatchRow) -> bool:
         """Whether a batch that loses no records is merged with the changed batches before it."""
         merge = self._merge
-        return bool(merge.rows) and not row.pinned and len(row.batch.payload) < SMALL_BYTES and self._fits(row)
+        return bool(merge.rows) and not row.remembered and len(row.batch.payload) < SMALL_BYTES and self._fits(row)
 
     def _fits(self, row: StoredBatchRow) -> bool:
         """Whether the batch can be merged with those before it."""
@@ -460,7 +460,7 @@ class BatchRewriter:
         is_full = bool(merge.survivors) and (
             merge.size + size > MERGED_BYTES or not _are_alike(merge.survivors, survivors)
         )
-        if row.pinned or not self._fits(row) or is_full:
+        if row.remembered or not self._fits(row) or is_full:
             yield from self.finish()
             merge = self._merge
         merge.rows.append(row)
@@ -470,7 +470,7 @@ class BatchRewriter:
             merge.latest_ms = row.batch.header.max_timestamp_ms
         merge.tombstones_since_ms = max(merge.tombstones_since_ms, row.tombstones_since_ms)
         merge.tombstones_below = max(merge.tombstones_below, dropped_below)
-        if row.pinned:
+        if row.remembered:
             yield from self.finish()
 
     def _step(self, merge: _BatchMerge) -> CompactionStep:
@@ -512,12 +512,12 @@ def _cut(batch: LogBatch, start: int, end: int) -> LogBatch:
 
 
 def _merged(rows: list[StoredBatchRow], survivors: list[RetainedRecord]) -> LogBatch:
-    """Merge several batches into one. A single batch that is pinned keeps its producer fields."""
+    """Merge several batches into one. A single batch that is remembered keeps its producer fields."""
     first, last = rows[0].batch, rows[-1].batch
     headers = [row.batch.header for row in rows]
     data_header = next((header for header in headers if header.record_count and not header.control), headers[0])
     header = data_header._replace(transactional=False, control=False)
-    if not rows[0].pinned:
+    if not rows[0].remembered:
         header = header._replace(**NOT_STAMPED._asdict())
     appended = max(row.batch.append_time_ms for row in rows)
     return sealed(

@@ -204,10 +204,12 @@ class Log:
             start = max(start, row.state.first_offset)
             committed = self._committed_producers(snapshot)
             for batch, head in snapshot.batches.whole(start, end):
-                pinned = self._is_remembered(snapshot, batch, committed)
+                remembered = self._is_remembered(snapshot, batch, committed)
                 aborted = batch.header.transactional and self._is_aborted(snapshot, batch)
                 undo = head.undo if head.header.control else b""
-                batch_rows.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, pinned, aborted, undo))
+                batch_rows.append(
+                    StoredBatchRow(batch, head.position, head.tombstones_since_ms, remembered, aborted, undo)
+                )
                 bytes_left -= len(batch.payload)
                 if bytes_left <= 0:
                     break

@@ -1,4 +1,4 @@
-"""The calls that one backup makes to RestorePointService, and the lease with which it holds compaction back."""
+"""The calls that one backup makes to RestorePointService, and the safepoint with which it holds compaction back."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -22,7 +22,7 @@ from penstock.v1 import transaction_service_pb2 as transaction_pb
 from penstock.v1.restore_point_service_pb2_grpc import RestorePointServiceStub
 
 RENEWAL_MS = 4_000
-"""The time between two renewals of the lease, which lasts 15 s."""
+"""The time between two renewals of the safepoint, which lasts 15 s."""
 _LATE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 """The errors of a leader whose metadata differs from the backup's."""
 EndsOrErrors = Mapping[LogId, LogEnd | PenstockError]
@@ -39,8 +39,8 @@ class BackupLeaders:
         self.internal: dict[bytes, TopicDescription] = {}
         self._caller = caller
         self._refreshing = asyncio.Lock()
-        self._lease_id = self.session.rng.randrange(1, 2**63)
-        self._leased: set[LogId] = set()
+        self._safepoint_id = self.session.rng.randrange(1, 2**63)
+        self._with_safepoint: set[LogId] = set()
 
     async def refresh(self) -> None:
         """Read the topics and the addresses of their leaders again."""
@@ -85,7 +85,7 @@ class BackupLeaders:
     # ---- the ends of logs
 
     async def ends(
-        self, logs: Collection[LogId], *, ends_lease: bool = False, unread: dict[LogId, PenstockError] | None = None
+        self, logs: Collection[LogId], *, ends_safepoint: bool = False, unread: dict[LogId, PenstockError] | None = None
     ) -> dict[LogId, LogEnd]:
         """Like `ask`, but follow leaders that move. Raises RequestTimeoutError and errors of the leaders.
 
@@ -95,7 +95,7 @@ class BackupLeaders:
         deadline_ms, failed = clock.monotonic_ms() + self.timeout_ms, {} if unread is None else unread
         while True:
             wanted = [log for log in logs if log not in found and log not in failed]
-            answers = await self.ask(wanted, ends_lease=ends_lease)
+            answers = await self.ask(wanted, ends_safepoint=ends_safepoint)
             found |= {log: one for log, one in answers.items() if isinstance(one, LogEnd)}
             errors = {log: one for log, one in answers.items() if isinstance(one, PenstockError)}
             for log, error in errors.items():
@@ -111,27 +111,27 @@ class BackupLeaders:
             await clock.sleep_ms(backoff.next_ms())
             await self.refresh()
 
-    async def ask(self, logs: Iterable[LogId], *, ends_lease: bool = False) -> EndsOrErrors:
-        """Ask each leader once where its logs end, and lease the compacted ones. Deleted topics are left out."""
+    async def ask(self, logs: Iterable[LogId], *, ends_safepoint: bool = False) -> EndsOrErrors:
+        """Ask each leader once where its logs end, and set safepoints on compacted ones. Leave out deleted topics."""
         by_leader: dict[int, list[LogId]] = {}
         for log in logs:
             if (topic := self.topics.get(log.topic_id)) is not None:
                 leader = topic.partitions[log.partition].leader
                 by_leader.setdefault(-1 if leader is None else leader, []).append(log)
-                if ends_lease:
-                    self._leased.discard(log)
+                if ends_safepoint:
+                    self._with_safepoint.discard(log)
                 elif is_compacted(topic):
-                    self._leased.add(log)
+                    self._with_safepoint.add(log)
         answers = await all_of(
-            self._ask_node(node_id, led[at : at + MAX_LOG_END_QUERIES], ends_lease=ends_lease)
+            self._ask_node(node_id, led[at : at + MAX_LOG_END_QUERIES], ends_safepoint=ends_safepoint)
             for node_id, led in by_leader.items()
             for at in range(0, len(led), MAX_LOG_END_QUERIES)
         )
         return {log: one for answer in answers for log, one in answer.items()}
 
-    async def _ask_node(self, node_id: int, logs: Sequence[LogId], *, ends_lease: bool) -> EndsOrErrors:
+    async def _ask_node(self, node_id: int, logs: Sequence[LogId], *, ends_safepoint: bool) -> EndsOrErrors:
         queries = [pb.LogEndQuery(topic_id=topic_id, partition=partition) for topic_id, partition in logs]
-        request = pb.DescribeLogEndsRequest(queries=queries, lease_id=self._lease_id, ends_lease=ends_lease)
+        request = pb.DescribeLogEndsRequest(queries=queries, lease_id=self._safepoint_id, ends_lease=ends_safepoint)
         try:
             answer = await self.call(node_id, "DescribeLogEnds", request, pb.DescribeLogEndsResponse)
             return dict(zip(logs, map(_end_of, answer.results), strict=True))
@@ -148,11 +148,11 @@ class BackupLeaders:
             return (await self._caller.read(lambda c: c.transactions.ListTransactions, request, returns)).transactions
         return ()
 
-    async def renew_lease(self) -> None:
-        """Renew the lease until cancelled. A lease that is lost shows when its log has been read."""
+    async def renew_safepoint(self) -> None:
+        """Renew the safepoint until cancelled. A safepoint that is lost shows when its log has been read."""
         while True:
             await self.session.clock.sleep_ms(RENEWAL_MS)
-            await self.ask(sorted(self._leased))
+            await self.ask(sorted(self._with_safepoint))
 
 
 def is_compacted(topic: TopicDescription) -> bool:

@@ -36,7 +36,7 @@ from penstock.backup.formats.backup_format import (
     name_of,
     path_of,
 )
-from penstock.backup.locations import leases
+from penstock.backup.locations import pins
 from penstock.backup.locations.repository import BackupRepository
 from penstock.backup.plans import state_kinds as kinds
 from penstock.backup.plans.backup_plan import absent, chosen
@@ -157,7 +157,7 @@ class BackupJob:
         self._absent = absent(names, patterns)
         for name in self._absent:
             self.progress.note(f"topic {name} is left out: it does not exist")
-        async with leases.writing(self.repository, destination.former):
+        async with pins.writing(self.repository, destination.former):
             destination.present = await destination.reusable(destination.former)
             manifest = destination.placed(await self._save_contents(cluster_id, patterns))
             if destination.tiers is not None:
@@ -169,7 +169,7 @@ class BackupJob:
     async def _save_contents(self, cluster_id: str, patterns: Sequence[str]) -> BackupManifest:
         self._leaders = self.cluster.leaders()
         self._topic_saver = TopicSaver(self.destination, self._leaders)
-        renewing = asyncio.create_task(self._leaders.renew_lease())
+        renewing = asyncio.create_task(self._leaders.renew_safepoint())
         try:
             return await self._save_restore_point(cluster_id, patterns)
         finally:

@@ -161,8 +161,8 @@ class LogSaver:
             extent = replace(extent, at=now)
         raise UnsavedLogError(f"{extent} changes faster than it can be read: run the backup again")
 
-    async def _end_now(self, extent: PartitionRange, *, ends_lease: bool = False) -> LogEnd:
-        ends = await self._leaders.ends([extent.log], ends_lease=ends_lease)
+    async def _end_now(self, extent: PartitionRange, *, ends_safepoint: bool = False) -> LogEnd:
+        ends = await self._leaders.ends([extent.log], ends_safepoint=ends_safepoint)
         if extent.log not in ends:
             raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {extent.topic.name!r} does not exist")
         return ends[extent.log]
@@ -171,7 +171,7 @@ class LogSaver:
         """Return why what was saved is not the log as it was at its end, or "". Raises LogChangedError."""
         at = extent.at
         if is_compacted(extent.topic):  # rule 110
-            now = await self._end_now(extent, ends_lease=True)
+            now = await self._end_now(extent, ends_safepoint=True)
             if now.compaction.has_overtaken(max(at.stable, saved.log_start)) or saved.end > max(at.end, at.log_start):
                 return COMPACTED
             if now.compaction.may_hide_tombstones(at.compaction):

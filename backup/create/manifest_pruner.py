@@ -1,7 +1,7 @@
 """Deletes the manifests that `expiry` gives up, and tells which objects may go with them.
 
 Invariants (replication-rules/backups.md): nothing is deleted on the word of a listing that is known to be short
-(rule 121). A backup that gets a lease or a hold while it is deleted is written back (rule 120).
+(rule 121). A backup that gets a pin or a hold while it is deleted is written back (rule 120).
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from penstock.backup.errors import MISSING, BackupError, DamagedObjectError
 from penstock.backup.formats.backup_format import BackupManifest, decode_manifest, path_of
-from penstock.backup.locations.leases import BackupLease, leases_in
+from penstock.backup.locations.pins import BackupPin, pins_in
 from penstock.backup.locations.repository import BackupRepository, holds_in, names_in
 from penstock.backup.plans.backup_plan import StoredObjectInfo, pruning, segments_without_room
 from penstock.backup.plans.expiry import BackupExpiry, BackupOutline, KeptBackups, expiry, outline_of
@@ -111,7 +111,7 @@ class ManifestPruner:
                 portion, size = {}, 0
         await self._delete(portion, spare)
         if (
-            ended := [one.path for one in leases_in(self._listed) if one.has_ended(self._now_ms)]
+            ended := [one.path for one in pins_in(self._listed) if one.has_ended(self._now_ms)]
         ) and not self.validate_only:
             await self._repository.store.delete(ended)
 
@@ -138,12 +138,12 @@ class ManifestPruner:
             await self._spare_all([*sorted(protected), *names_in(new)], new, spare)
         self.deleted += [name for name in contents if name not in protected]
 
-    def _leases(self) -> list[BackupLease]:
-        return [one for one in leases_in(self._listed) if not one.has_ended(self._now_ms)]
+    def _pins(self) -> list[BackupPin]:
+        return [one for one in pins_in(self._listed) if not one.has_ended(self._now_ms)]
 
     def _protected(self, names: Iterable[str]) -> set[str]:
-        holds, leases = holds_in(self._listed), self._leases()
-        return {name for name in names if name in holds or any(one.covers(name) for one in leases)}
+        holds, pins = holds_in(self._listed), self._pins()
+        return {name for name in names if name in holds or any(one.covers(name) for one in pins)}
 
     def unneeded(self, unnamed: Mapping[str, StoredObjectInfo], newest: BackupManifest) -> list[str]:
         """Return the segments and metadata that may go, of the objects that no remaining backup names.
@@ -152,7 +152,7 @@ class ManifestPruner:
         later than the newest manifest may be of a backup that is not listed.
         """
         due = segments_without_room(unnamed, self._replaced, newest.size)
-        if any(one.is_of_writer for one in self._leases()):
+        if any(one.is_of_writer for one in self._pins()):
             return sorted(due)
         newest_ms = self._listed[path_of(self._outlines[0].name)].modified_ms
         before = {path: one for path, one in unnamed.items() if one.modified_ms <= newest_ms}

@@ -1,7 +1,7 @@
 """Deletes the backups that `expiry` gives up, and the objects that neither a backup nor the cluster needs.
 
 Nodes may read old records from these objects, as tiered storage ("tiers"). The order of the steps makes pruning safe
-(rules 100, 120 and 121): it lists the objects, deletes the expired manifests, looks for new leases and backups, asks
+(rules 100, 120 and 121): it lists the objects, deletes the expired manifests, looks for new pins and backups, asks
 the cluster which objects its tiers need, and only then deletes objects. It has only a part of the tiers in memory.
 """
 

@@ -29,7 +29,7 @@ PARTITIONS_AT_ONCE = 4
 class _Urgency(NamedTuple):
     """The reasons to save a log early, the strongest first. Logs are sorted by these fields, in this order.
 
-    A lease holds compaction back, but not deletion. So the records that the restore point needs come first where
+    A safepoint holds compaction back, but not deletion. So the records that the restore point needs come first where
     deletion may take them.
     """
 
@@ -37,7 +37,7 @@ class _Urgency(NamedTuple):
     """Its records are deleted once they are finished, or its topic has lost needed ones since a lost attempt."""
     is_needed_and_shrinking: bool
     is_needed_and_not_compacted: bool
-    """A compacted log has a lease, and is read from its start, which takes longer."""
+    """A compacted log has a safepoint, and is read from its start, which takes longer."""
     is_needed_and_deletable: bool
     is_shrinking: bool
     """Deletion has taken records of its topic since a lost attempt, needed or not."""
@@ -121,7 +121,7 @@ class TopicSaver:
     async def _save_newly_compacted(self, extents: Sequence[PartitionRange], deleted: set[bytes]) -> None:
         """Save those logs again whose topics have become compacted since their ends were read, if only for a while."""
         await self._leaders.refresh_to_latest()
-        ends = await self._leaders.ask((one.log for one in extents), ends_lease=True)
+        ends = await self._leaders.ask((one.log for one in extents), ends_safepoint=True)
         for one in extents:
             topic, now = self._leaders.topics.get(one.topic.topic_id, one.topic), ends.get(one.log)
             if is_compacted(topic):

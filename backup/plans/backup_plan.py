@@ -27,7 +27,7 @@ from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
 KEPT_MS = DAY_MS
-"""An object that no backup needs is kept until it is this old, for the next run and for readers without a lease."""
+"""An object that no backup needs is kept until it is this old, for the next run and for readers without a pin."""
 UNNEEDED_SHARE = 0.5
 """But segments go with their last backup if the unneeded ones take more than this share of the newest backup's size."""
 MIN_ARCHIVED_BYTES = 128 * 1024

@@ -1,6 +1,6 @@
 """Reads all that a location's backups need, while a service may replace them every few minutes.
 
-Without the right to write a lease, they may be pruned meanwhile. So an object that is gone or damaged counts if a
+Without the right to write a pin, they may be pruned meanwhile. So an object that is gone or damaged counts if a
 backup that exists afterwards needs it, be that a later one (rule 116 in docs/internals/replication-rules/tiers.md).
 """
 
@@ -13,7 +13,7 @@ from penstock.backup.errors import BackupError, ObjectError
 from penstock.backup.formats.backup_format import BackupManifest, LostOffsets, gaps, lost_in, merged
 from penstock.backup.formats.log_end import LogId
 from penstock.backup.formats.tier_format import IndexEntry, sequence_of, spare_of
-from penstock.backup.locations import leases
+from penstock.backup.locations import pins
 from penstock.backup.locations.index_tree import IndexReader
 from penstock.backup.locations.repository import (
     OBJECTS_AT_ONCE,
@@ -38,7 +38,7 @@ class Damage(NamedTuple):
 
 
 @asynccontextmanager
-async def leased_verify_job(
+async def pinned_verify_job(
     repository: BackupRepository, name: str | None, before: BackupBefore | None = None
 ) -> AsyncIterator[VerifyJob]:
     """Yield the job for one backup, by its name or its time, or for all. None of them is pruned meanwhile."""
@@ -48,10 +48,10 @@ async def leased_verify_job(
 
     async with AsyncExitStack() as stack:
         if name or before is not None:
-            chosen = await stack.enter_async_context(leases.reading_chosen(repository, choose))
+            chosen = await stack.enter_async_context(pins.reading_chosen(repository, choose))
             name = name if name and not chosen.name.startswith(name) else chosen.name  # a copy has a name of its own
         elif names := await repository.names():
-            await stack.enter_async_context(leases.reading(repository, names[0], names[-1]))
+            await stack.enter_async_context(pins.reading(repository, names[0], names[-1]))
         yield VerifyJob(repository, name)
 
 

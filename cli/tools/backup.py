@@ -23,7 +23,7 @@ from penstock.backup.create.clock_check import check_clock
 from penstock.backup.create.prune_job import KeptBackups
 from penstock.backup.errors import NAMED
 from penstock.backup.formats.backup_format import BackupManifest, LostOffsets, merged
-from penstock.backup.locations import leases
+from penstock.backup.locations import pins
 from penstock.backup.locations.repository import BackupRepository
 from penstock.backup.plans.backup_times import BackupTime
 from penstock.backup.plans.expiry import BackupExpiry
@@ -31,7 +31,7 @@ from penstock.backup.plans.state_kinds import STATE_KINDS
 from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.backup.restore.backup_choice import times_of
 from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions, RestoreProgress
-from penstock.backup.restore.verify_job import Damage, leased_verify_job
+from penstock.backup.restore.verify_job import Damage, pinned_verify_job
 from penstock.cli.common.arguments import bytes_option
 from penstock.cli.common.output import (
     EXIT_FAILED,
@@ -303,7 +303,7 @@ def verify(settings: Settings, place: Place, *, name: VerifiedName = None, befor
     search = before_option(before, name)
 
     async def once() -> int:
-        async with leased_verify_job(BackupRepository(place), name, search) as job:
+        async with pinned_verify_job(BackupRepository(place), name, search) as job:
             with ProgressBar(lambda: (job.read_bytes, f"{size_text(job.read_bytes)} read"), await job.open()):
                 damaged = await job.run()
         for note in job.notes:
@@ -555,10 +555,10 @@ async def _run_restore(
     *,
     validate_only: bool,
 ) -> BackupManifest:
-    """Choose the backup, and restore it under a lease. A dry run writes none."""
+    """Choose the backup, and restore it under a pin. A dry run writes none."""
     async with AsyncExitStack() as stack:
         manifest = await (
-            choose() if validate_only else stack.enter_async_context(leases.reading_chosen(repository, choose))
+            choose() if validate_only else stack.enter_async_context(pins.reading_chosen(repository, choose))
         )
         _warn_if_inexact(manifest)
         total = sum(one.end - one.log_start for topic in manifest.topics for one in topic.partitions)

@@ -232,7 +232,7 @@ class ClusterBoundChannel:
         self.wrong_node = ""
         """The error message of another node of the cluster, if that node was reached instead."""
         self._channel = channel
-        self._lease = channel.lease() if isinstance(channel, ClientChannel) else None
+        self._finalizer = channel.finalizer() if isinstance(channel, ClientChannel) else None
         self._address = address
         self._cluster = cluster
         self._node = node

@@ -102,9 +102,9 @@ class ClientChannel(LoopChannel):
         self._user_agent = f"{dict(options).get(CLIENT_ID, '')} grpc-python-penstock/{__version__}".lstrip()
         self._credentials, self._proxy = credentials, proxy
         self._pid = os.getpid()
-        self._lease: Callable[[], AsyncGenerator[None] | None] = lambda: None
+        self._finalizer: Callable[[], AsyncGenerator[None] | None] = lambda: None
 
-    def lease(self) -> object:
+    def finalizer(self) -> object:
         """Return an object for the owner to keep. When it is freed, or the loop ends, the channel disconnects.
 
         Otherwise the loop would keep the connections of a client that nobody closes. The object is an asynchronous
@@ -117,18 +117,18 @@ class ClientChannel(LoopChannel):
             finally:
                 self.disconnect()
 
-        lease = held()
-        self._lease = weakref.ref(lease)
-        next(lease.asend(None).__await__(), None)  # runs it to its `yield`
-        return lease
+        finalizer = held()
+        self._finalizer = weakref.ref(finalizer)
+        next(finalizer.asend(None).__await__(), None)  # runs it to its `yield`
+        return finalizer
 
     async def close(self, grace: float | None = None) -> None:
         """See LoopChannel."""
         try:
             await super().close(grace)
         finally:
-            if (lease := self._lease()) is not None:
-                await lease.aclose()  # or the loop would make a task for that, maybe in its last turn
+            if (finalizer := self._finalizer()) is not None:
+                await finalizer.aclose()  # or the loop would make a task for that, maybe in its last turn
 
     @property
     def is_behind(self) -> bool:

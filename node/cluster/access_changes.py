@@ -10,7 +10,7 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.guard.access.audit import note_settings
 from penstock.node.guard.access.identity import is_made_with
-from penstock.node.guard.access.leases import LEASE
+from penstock.node.guard.access.reauthorization import REAUTHORIZATION
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -132,8 +132,8 @@ class AccessChangeSubmitter:
 
     async def _submit(self, request: controller_pb2.AlterAccessRequest, timeout_s: float) -> bool:
         """Submit a change. Return False if it conflicts with the existing users or ACLs."""
-        if (lease := LEASE.get()) is not None:
-            lease.release()  # the change may take its own caller's rights
+        if (reauthorization := REAUTHORIZATION.get()) is not None:
+            reauthorization.release()  # the change may take its own caller's rights
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
         response = await self._controller.alter_access(request, timeout_s)

@@ -96,7 +96,7 @@ class JsonGrpcGateway:
         PERMISSIONS.set(permissions)
         image, is_change = self._image(), method.rule.is_audited(request)
         with self._guard.checked(permissions, method.rule.needs(request, image), is_change=is_change, request=request):
-            async with self._guard.lease(permissions):
+            async with self._guard.reauthorization(permissions):
                 response = await described(request, image, pay(self._quotas, method.handler, request, context))
                 return await self._written(response)
 

@@ -1,20 +1,20 @@
 """How far one log may be compacted, and how far it may have been (rule 110 of replication-rules.md). Pure.
 
 Compaction removes a record because of a later one. A reader that stops between the two gets no value for their key. So
-readers ask for an offset above all such later records, and a backup takes a lease that keeps compaction below its end.
-Nothing here is stored: a lost lease shows in the offset, and a new leader assumes the worst.
+readers ask for an offset above all such later records, and a backup sets a *safepoint* that keeps compaction below its
+end. Nothing here is stored: a lost safepoint shows in the offset, and a new leader assumes the worst.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-LEASE_MS = 15_000
-MAX_LEASES = 16
-"""A log with this many leases grants no further one."""
+SAFEPOINT_MS = 15_000
+MAX_SAFEPOINTS = 16
+"""A log with this many safepoints takes no further one."""
 
 
-class _Lease(NamedTuple):
+class _Safepoint(NamedTuple):
     """The offset below which compaction stays, and the monotonic time until which it does."""
 
     limit: int
@@ -22,13 +22,13 @@ class _Lease(NamedTuple):
 
 
 class CompactionBounds:
-    """The leases on one replica's compaction, and the highest offset that compaction may have looked at."""
+    """The safepoints on one replica's compaction, and the highest offset that compaction may have looked at."""
 
-    __slots__ = ("_below", "_leases", "_rewrites", "_rewriting")
+    __slots__ = ("_below", "_rewrites", "_rewriting", "_safepoints")
 
     def __init__(self) -> None:
         self._below: int | None = None
-        self._leases: dict[int, _Lease] = {}
+        self._safepoints: dict[int, _Safepoint] = {}
         self._rewrites = self._rewriting = 0
 
     @contextmanager
@@ -61,18 +61,18 @@ class CompactionBounds:
         """Note that the log may have batches from another replica, which has compacted them to an unknown offset."""
         self._below = None
 
-    def lease(self, lease_id: int, limit: int, now_ms: int) -> None:
-        """Keep compaction below an offset. A renewal keeps the offset that the lease has."""
-        self._leases = {key: one for key, one in self._leases.items() if now_ms < one.until_ms}
-        if (former := self._leases.get(lease_id)) is not None:
-            self._leases[lease_id] = _Lease(former.limit, now_ms + LEASE_MS)
-        elif len(self._leases) < MAX_LEASES:
-            self._leases[lease_id] = _Lease(limit, now_ms + LEASE_MS)
+    def set_safepoint(self, safepoint_id: int, limit: int, now_ms: int) -> None:
+        """Keep compaction below an offset. A renewal keeps the offset that the safepoint has."""
+        self._safepoints = {key: one for key, one in self._safepoints.items() if now_ms < one.until_ms}
+        if (former := self._safepoints.get(safepoint_id)) is not None:
+            self._safepoints[safepoint_id] = _Safepoint(former.limit, now_ms + SAFEPOINT_MS)
+        elif len(self._safepoints) < MAX_SAFEPOINTS:
+            self._safepoints[safepoint_id] = _Safepoint(limit, now_ms + SAFEPOINT_MS)
 
-    def release(self, lease_id: int) -> None:
-        """End a lease, if it exists."""
-        self._leases.pop(lease_id, None)
+    def end_safepoint(self, safepoint_id: int) -> None:
+        """End a safepoint, if it exists."""
+        self._safepoints.pop(safepoint_id, None)
 
     def limit(self, now_ms: int) -> int | None:
         """Return the offset below which compaction must stay, or None. While there is one, tombstones stay too."""
-        return min((one.limit for one in self._leases.values() if now_ms < one.until_ms), default=None)
+        return min((one.limit for one in self._safepoints.values() if now_ms < one.until_ms), default=None)

@@ -20,7 +20,7 @@ from penstock.node.guard.access.first_administrator import forget_administrator,
 from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.access.interceptor import AccessInterceptor, AuthenticationInterceptor
-from penstock.node.guard.access.leases import AccessLeases
+from penstock.node.guard.access.reauthorization import Reauthorizer
 from penstock.node.guard.access.service_logins import ServiceLoginTable
 from penstock.node.guard.access.token_uses import TokenUseTable
 from penstock.node.guard.access.web_tokens import JwksFileError, JwtVerifier
@@ -95,11 +95,11 @@ class AccessControlSubsystem(Subsystem):
         self.authenticator = Authenticator(
             lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens, self.token_uses.note
         )
-        self.leases = AccessLeases(self.authorizer, wall_ms)
+        self.reauthorizer = Reauthorizer(self.authorizer, wall_ms)
         if self.authorizer.enforces:
-            view.subscribe(lambda old, new: self.leases.on_change(old.access, new.access))
+            view.subscribe(lambda old, new: self.reauthorizer.on_change(old.access, new.access))
         self.guard = (
-            AccessGuard(self.authenticator, self.authorizer, self.audit, self.leases) if has_audit_log else None
+            AccessGuard(self.authenticator, self.authorizer, self.audit, self.reauthorizer) if has_audit_log else None
         )
         """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, membership.client, cluster.others)
@@ -189,7 +189,7 @@ class AccessControlSubsystem(Subsystem):
         try:
             while True:
                 await asyncio.sleep(LOOK_S)
-                for token_id in self.leases.token_ids():
+                for token_id in self.reauthorizer.token_ids():
                     uses.note(token_id)
                 has_news = len(uses.settled()) > len(saved) or logins.changes != saved_changes
                 if has_news or (loop_s() >= saved_s + SAVE_S and uses.settled() != saved):
@@ -212,7 +212,7 @@ class AccessControlSubsystem(Subsystem):
 
     async def close(self) -> None:
         """See Subsystem."""
-        self.leases.close()
+        self.reauthorizer.close()
         self.audit.close()
 
 

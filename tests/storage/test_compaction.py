@@ -57,8 +57,8 @@ def log(*batches: Sequence[Entry], epoch: int = 0, start: int = 0, stamped: bool
     return made
 
 
-def rows(batches: Iterable[LogBatch], since: int = NO_TIME, pinned: Iterable[int] = ()) -> list[StoredBatchRow]:
-    known = set(pinned)
+def rows(batches: Iterable[LogBatch], since: int = NO_TIME, remembered: Iterable[int] = ()) -> list[StoredBatchRow]:
+    known = set(remembered)
     return [StoredBatchRow(batch, 0, since, batch.base_offset in known) for batch in batches]
 
 
@@ -85,7 +85,7 @@ def compacted(
         for base, packed in step.rows:
             key = layout.offset_key(DATA, base)
             batch, head = layout.unpack_whole(key, memoryview(packed))
-            new.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, pinned=False))
+            new.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, remembered=False))
         before = [row for row in left if row.batch.base_offset < step.start]
         left = before + new + [row for row in left if row.batch.base_offset >= step.end]
     assert tiles(left) == tiles(list(stored))[:1] + tiles(left)[1:]
@@ -222,7 +222,7 @@ def test_batches_of_different_epochs_are_not_merged() -> None:
 
 def test_a_remembered_batch_keeps_place_and_stamp_even_if_empty() -> None:
     batches = log(*[[(b"a", b"1")] for _ in range(4)], stamped=True)
-    left, _ = compacted(rows(batches, pinned=[1, 3]))
+    left, _ = compacted(rows(batches, remembered=[1, 3]))
     stamps = {row.batch.base_offset: row.batch.header.base_sequence for row in left}
     assert stamps == {0: -1, 1: 1, 2: -1, 3: 3}
     assert [row.batch.header.record_count for row in left] == [0, 0, 0, 1]

@@ -9,7 +9,7 @@ from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
 from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.node.guard.access.identity import CallerIdentity, anonymous, logged_text
-from penstock.node.guard.access.leases import AccessLease, AccessLeases
+from penstock.node.guard.access.reauthorization import Reauthorization, Reauthorizer
 from penstock.protocol.errors import PenstockError
 
 
@@ -28,9 +28,13 @@ class AccessGuard:
     """The guard before an API: authenticates, authorizes, and writes the audit log. Loop thread only."""
 
     def __init__(
-        self, authenticator: Authenticator, authorizer: Authorizer, audit: AuditLog | NoAuditLog, leases: AccessLeases
+        self,
+        authenticator: Authenticator,
+        authorizer: Authorizer,
+        audit: AuditLog | NoAuditLog,
+        reauthorizer: Reauthorizer,
     ) -> None:
-        self.leases = leases
+        self.reauthorizer = reauthorizer
         self._authenticator = authenticator
         self._authorizer = authorizer
         self._audit = audit
@@ -57,9 +61,9 @@ class AccessGuard:
         """Return what a caller may do. `call`: the name of what is called, for the audit log."""
         return CallerPermissions(self._authorizer, identity, call)
 
-    def lease(self, permissions: CallerPermissions, *, is_idle: bool = False) -> AccessLease:
+    def reauthorization(self, permissions: CallerPermissions, *, is_idle: bool = False) -> Reauthorization:
         """Return the context for the work of a unary call. It ends the call if its caller loses a right."""
-        return AccessLease(self.leases, permissions, is_idle=is_idle)
+        return Reauthorization(self.reauthorizer, permissions, is_idle=is_idle)
 
     @contextmanager
     def checked(

@@ -14,7 +14,7 @@ from penstock.node.guard.access.audit import described
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
-from penstock.node.guard.access.leases import AccessLease
+from penstock.node.guard.access.reauthorization import Reauthorization
 from penstock.node.network.handlers import guarded
 from penstock.node.network.loop_grpc.budgeted_call import authenticate
 from penstock.node.network.origins import host_of
@@ -84,38 +84,38 @@ class AccessInterceptor(grpc.aio.ServerInterceptor):
             return grpc.unary_unary_rpc_method_handler(partial(self._unary, handler.unary_unary, method), *codec)
         behavior = handler.unary_stream or handler.stream_stream
         yields = inspect.isasyncgenfunction(behavior)
-        leased = partial(self._generate if yields else self._stream, behavior, method)
+        watched = partial(self._generate if yields else self._stream, behavior, method)
         if handler.unary_stream:
-            return grpc.unary_stream_rpc_method_handler(leased, *codec)
-        return grpc.stream_stream_rpc_method_handler(leased, *codec)
+            return grpc.unary_stream_rpc_method_handler(watched, *codec)
+        return grpc.stream_stream_rpc_method_handler(watched, *codec)
 
     async def _unary(self, behavior: Any, method: str, request: Any, context: Context) -> Any:
         rule, permissions = RULES[method], PERMISSIONS.get()
         needs = rule.needs(request, self._image())
         with self._guard.checked(permissions, needs, is_change=rule.is_audited(request), request=request):
-            async with self._guard.lease(permissions, is_idle=rule.only_waits(request)):
+            async with self._guard.reauthorization(permissions, is_idle=rule.only_waits(request)):
                 return await described(request, self._image(), behavior(request, context))
 
     async def _stream(self, behavior: Any, method: str, request: Any, context: Context) -> None:
         """Guard a handler that writes its responses to the context. For streams, the service checks permissions."""
-        async with self._stream_lease(method):
+        async with self._stream_reauthorization(method):
             await behavior(request, context)
 
     async def _generate(self, behavior: Any, method: str, request: Any, context: Context) -> AsyncIterator[Any]:
         """Guard a handler that yields its responses."""
         responses = behavior(request, context)
         while True:
-            async with self._stream_lease(method):
+            async with self._stream_reauthorization(method):
                 response = await anext(responses, None)
             if response is None:
                 return
             yield response
 
-    def _stream_lease(self, method: str) -> AccessLease:
+    def _stream_reauthorization(self, method: str) -> Reauthorization:
         permissions = PERMISSIONS.get()
-        if RULES[method].checks_each_item:  # the lease gets permissions that grant nothing, and so can lose nothing
+        if RULES[method].checks_each_item:  # it gets permissions that grant nothing, and so can lose nothing
             permissions = self._guard.permissions(permissions.identity, permissions.call)
-        return AccessLease(self._guard.leases, permissions, is_stream=True)
+        return Reauthorization(self._guard.reauthorizer, permissions, is_stream=True)
 
 
 def _authorization(context: Context) -> str:

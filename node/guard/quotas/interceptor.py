@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from penstock.node.guard.access.authorizer import PERMISSIONS
-from penstock.node.guard.access.leases import sleep_before_effect
+from penstock.node.guard.access.reauthorization import sleep_before_effect
 from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter, timed
 from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
 from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, in_line, pause_of

@@ -295,7 +295,7 @@ class _DelayedProduce:
     def _check_rights(self) -> None:
         """Refuse a batch that has waited if a right has ended since. The client must repeat it."""
         caller = self._context.permissions.caller
-        if not caller.is_open and (loss := self._services.access.leases.loss(caller)) is not None:
+        if not caller.is_open and (loss := self._services.access.reauthorizer.loss(caller)) is not None:
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, loss.message)
 
     def _check_client(self) -> None:

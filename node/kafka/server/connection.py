@@ -485,9 +485,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             work.cancel()
             self.refuse(f"{caller.call}: {loss.message}")
 
-        leases = self._shared.services.access.leases
-        leases.watch(caller, end)
-        work.add_done_callback(lambda _: leases.release(caller))
+        reauthorizer = self._shared.services.access.reauthorizer
+        reauthorizer.watch(caller, end)
+        work.add_done_callback(lambda _: reauthorizer.release(caller))
 
     # ---- responses
 

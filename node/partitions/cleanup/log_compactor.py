@@ -327,7 +327,7 @@ class LogCompactor:
             log, now_ms = partition.shell.log, self._wall.trusted_ms()
             if now_ms is None:  # rule 30: the time says which records are young, and is stored with tombstones
                 break
-            if log is not None and self._is_unchanged(partition, config) and not _is_at_lease(partition, log):
+            if log is not None and self._is_unchanged(partition, config) and not _is_at_safepoint(partition, log):
                 await self._compact_and_record(partition, log, config, now_ms)
                 has_compacted = True
         return has_compacted
@@ -374,7 +374,7 @@ class LogCompactor:
             LOG.warning("partition %s: compaction stopped early: %s", partition.name, error)
         finally:
             has_progressed = (cleaned_before, replaced_before) != (log.state.cleaned_offset, self._replaced)
-            passed = min(passed, _removable_below(partition))  # it falls if a replica or a lease has appeared
+            passed = min(passed, _removable_below(partition))  # it falls if a replica or a safepoint has appeared
             now_s = asyncio.get_running_loop().time()
             self._past[partition.key] = _LastCompaction(
                 now_s, not has_progressed, result.due_ms, passed, result.is_partial, now_ms, result.held_offset
@@ -544,14 +544,14 @@ def _removable_below(partition: Partition) -> int:
     return partition.passed_offset if partition.compaction.limit(monotonic_ms()) is None else 0
 
 
-def _is_at_lease(partition: Partition, log: Log) -> bool:
-    """Return whether a lease leaves nothing to compact. A compaction in vain would delay the next one."""
+def _is_at_safepoint(partition: Partition, log: Log) -> bool:
+    """Return whether a safepoint leaves nothing to compact. A compaction in vain would delay the next one."""
     limit = partition.compaction.limit(monotonic_ms())
     return limit is not None and limit <= max(log.state.cleaned_offset, log.state.first_offset)
 
 
 def _end_offset(partition: Partition) -> int:
-    """Return the offset below which a compaction that begins now stays. It is within any lease that is taken later."""
+    """Return the offset below which a compaction that begins now stays. No later safepoint is below it."""
     end = partition.last_stable_offset if partition.is_leader else partition.high_watermark
     limit = partition.compaction.limit(monotonic_ms())
     return end if limit is None else min(end, limit)

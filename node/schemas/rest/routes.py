@@ -200,5 +200,5 @@ class RegistryAuthorizer:
         rights = self._guard.permissions(identity, name)
         PERMISSIONS.set(rights)
         with self._guard.checked(rights, rule.needs(request), is_change=rule.is_change):
-            async with self._guard.lease(rights):
+            async with self._guard.reauthorization(rights):
                 return await handler(request)

@@ -82,9 +82,9 @@ class RestorePointService(RestorePointServiceServicer):
             return pb.LogEndResult(error=to_status(error))
         result.compacted_below, result.tombstones_below = partition.compacted_below()
         if request.ends_lease:
-            partition.compaction.release(request.lease_id)
+            partition.compaction.end_safepoint(request.lease_id)
         elif request.lease_id and topic.config.compacts:
-            partition.compaction.lease(request.lease_id, result.last_stable_offset, monotonic_ms())
+            partition.compaction.set_safepoint(request.lease_id, result.last_stable_offset, monotonic_ms())
         return result
 
     async def GetLatestVersion(  # noqa: N802  gRPC's name

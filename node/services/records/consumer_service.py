@@ -15,7 +15,7 @@ import grpc
 
 from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.guard.access.authorizer import PERMISSIONS
-from penstock.node.guard.access.leases import LEASE
+from penstock.node.guard.access.reauthorization import REAUTHORIZATION
 from penstock.node.guard.quotas.interceptor import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter, timed
 from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
@@ -164,7 +164,7 @@ class ConsumeStreamHandler:
         self._takes_kafka_batches = self._takes_undecided = False
         self._locality = UNKNOWN_RACK
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
-        self._lease = LEASE.get()
+        self._reauthorization = REAUTHORIZATION.get()
         self._locator = locator
         self._limits = limits
         self._isolation = common_pb2.ISOLATION_UNSPECIFIED
@@ -298,7 +298,7 @@ class ConsumeStreamHandler:
             del self._by_partition[key]
 
     def _refuse(self, head: twin.ConsumedPartition, error: PenstockError) -> None:
-        if self._lease is not None and self._lease.has_ended:
+        if self._reauthorization is not None and self._reauthorization.has_ended:
             return  # the stream's own error follows, after which a client with a newer token goes on
         self._locator.counters.errors[GRPC, "Consume", error.reason.name] += 1
         if self._listener:

@@ -110,4 +110,4 @@ class KeyReadFastPath(FastPath[CallerPermissions]):
         if topic not in authorization.grants:
             return False
         permissions = authorization.grants[topic]
-        return permissions is None or self._guard.leases.void_credentials(permissions) is None
+        return permissions is None or self._guard.reauthorizer.void_credentials(permissions) is None

@@ -21,7 +21,7 @@ from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.cluster.producer_ids import ProducerIdManager
 from penstock.node.coordinators.transaction.owners import UnknownProducerIdOwnerError
 from penstock.node.guard.access.authorizer import PERMISSIONS
-from penstock.node.guard.access.leases import LEASE
+from penstock.node.guard.access.reauthorization import REAUTHORIZATION
 from penstock.node.guard.quotas.accounts import LONGEST_PAUSE_S
 from penstock.node.guard.quotas.interceptor import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
@@ -252,10 +252,10 @@ class ProduceStreamHandler:
         self._schemas = locator.schemas
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
         self._is_guarded = not self._permissions.is_open
-        self._lease = LEASE.get()
+        self._reauthorization = REAUTHORIZATION.get()
         """Ends the stream when its credentials expire. Its `told` goes into that error, with the last batch taken."""
-        if self._lease is not None:
-            self._lease.told["last_batch"] = "none"
+        if self._reauthorization is not None:
+            self._reauthorization.told["last_batch"] = "none"
         self._of_node = unanswered
         """The node's limit on unanswered bytes, which all streams share."""
         self._stalled = unanswered.stalled
@@ -340,9 +340,9 @@ class ProduceStreamHandler:
                 return
             await self._reserve(request)
             began_s = perf_counter()
-            if self._lease is not None and request.batches:
-                self._lease.check()
-                self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
+            if self._reauthorization is not None and request.batches:
+                self._reauthorization.check()
+                self._reauthorization.told["last_batch"] = str(request.batches[-1].batch_number)
             await self._take(request)
             if self._stalled.is_active:
                 self._transfer(len(request.batches), self._stalled.is_stalled)

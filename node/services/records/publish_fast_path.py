@@ -5,7 +5,7 @@ Each error before any effect is left to the interceptors and the handler: the ca
 
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.guard.access.guard import AccessGuard
-from penstock.node.guard.access.leases import ended_at_work
+from penstock.node.guard.access.reauthorization import ended_at_work
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.network.loop_grpc.whole_calls import ListedCall
@@ -107,7 +107,11 @@ class PublishFastPath(FastPath[_Grant]):
         try:
             request = self._parse(listed.message)
             grant = listed.authorization.grants[request.topic]
-            if grant is not None and self._guard is not None and self._guard.leases.void_credentials(grant.permissions):
+            if (
+                grant is not None
+                and self._guard is not None
+                and self._guard.reauthorizer.void_credentials(grant.permissions)
+            ):
                 return None
             call = _FastCall(self, listed, grant, size)
             self._publisher.divide(call, request, size, min(listed.deadline_s, now_s + self._publisher.limit_s), now_s)
@@ -121,7 +125,7 @@ class PublishFastPath(FastPath[_Grant]):
         listed.on_leave = call.on_leave
         if grant is not None and self._guard is not None:
             if not grant.calls:
-                self._guard.leases.watch(grant.permissions, grant.on_loss)
+                self._guard.reauthorizer.watch(grant.permissions, grant.on_loss)
             grant.calls[call] = None
         return call
 
@@ -132,7 +136,7 @@ class PublishFastPath(FastPath[_Grant]):
         if grant is not None and self._guard is not None:
             del grant.calls[call]
             if not grant.calls:
-                self._guard.leases.release(grant.permissions)
+                self._guard.reauthorizer.release(grant.permissions)
 
     def refuse(self, listed: ListedCall, error: PenstockError) -> None:
         """Count the error of a call, and send it."""

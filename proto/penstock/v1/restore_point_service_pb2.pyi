@@ -216,6 +216,7 @@ class DescribeLogEndsRequest(_message.Message):
     lease_id: _builtins.int
     """Chosen by the caller; 0: no lease. For 15 s, compaction removes no tombstone from these logs, and stays below the last
     stable offset of the first call with this id. Each further call renews that. A leader may forget it at any time.
+    The code of nodes and backups calls this lease a safepoint.
     """
     ends_lease: _builtins.bool
     @_builtins.property

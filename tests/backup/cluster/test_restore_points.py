@@ -138,8 +138,8 @@ async def test_rule_109_the_next_backup_has_the_transaction_that_was_open(site, 
     assert await site.restored(second, attaches=is_tiered) == (["first", "open", *"abc"], None)
 
 
-@pytest.mark.parametrize("lost_leases", [0, 1, pytest.param(RESTORE_POINTS, marks=pytest.mark.nightly)])
-async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(site, lost_leases):
+@pytest.mark.parametrize("lost_safepoints", [0, 1, pytest.param(RESTORE_POINTS, marks=pytest.mark.nightly)])
+async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(site, lost_safepoints):
     await site.send("out", "older", "old")
     await site.admin.alter_topic("out", COMPACTED | {"min_compaction_lag_ms": 3_600_000})
 
@@ -147,8 +147,8 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
         return (await site.admin.list_logs(topics=["out"]))[0].logs[0]
 
     async def overwrite(saver):
-        if lost_leases:
-            await saver._leaders.ask([*saver._leaders._leased], ends_lease=True)
+        if lost_safepoints:
+            await saver._leaders.ask([*saver._leaders._with_safepoint], ends_safepoint=True)
         await site.admin.alter_topic("out", {"min_compaction_lag_ms": 3_600_000})
         await site.send("out", "new", "new", size=800_000)
         end = (await site.admin.list_offsets("out", "latest", isolation="read_uncommitted"))[0].offset
@@ -158,12 +158,12 @@ async def test_rule_110_a_key_that_is_written_during_the_backup_keeps_a_value(si
 
         await until(lambda: has("high_watermark", end))
         await site.admin.alter_topic("out", {"min_compaction_lag_ms": 0})
-        await until(lambda: has("cleaned_offset", end if lost_leases else 2))
+        await until(lambda: has("cleaned_offset", end if lost_safepoints else 2))
 
-    site.before(TopicSaver, "save", overwrite, times=max(1, lost_leases))
+    site.before(TopicSaver, "save", overwrite, times=max(1, lost_safepoints))
     manifest = await site.back_up()
-    assert manifest.is_restore_point == (lost_leases < RESTORE_POINTS)
-    assert await site.restored(manifest) == (["new" if lost_leases else "old"], None)
+    assert manifest.is_restore_point == (lost_safepoints < RESTORE_POINTS)
+    assert await site.restored(manifest) == (["new" if lost_safepoints else "old"], None)
 
 
 async def refuse(*_):
@@ -264,7 +264,7 @@ async def test_a_topic_that_is_deleted_meanwhile_is_left_out(site, is_recreated)
     assert await site.restored(manifest) == (["a"], None)
 
 
-async def test_logs_that_no_lease_protects_are_read_first(site, monkeypatch):
+async def test_logs_that_no_safepoint_protects_are_read_first(site, monkeypatch):
     await site.admin.create_topic("compacted", 1, 1, {"cleanup_policy": "compact,delete"})
     for topic in ("compacted", "out"):
         await site.send(topic, "unread")

@@ -182,8 +182,8 @@ async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells
             with pytest.raises(PruneError):
                 await run(cluster, place, 1, refusing)
             assert await warnings(admin) == {"TIER_NOT_PRUNED"}
-            (lease,) = place.glob("backups/*.lease")  # that run could not delete it, so it ends by its age
-            os.utime(lease, (0, 0))
+            (pin,) = place.glob("backups/*.lease")  # that run could not delete it, so it ends by its age
+            os.utime(pin, (0, 0))
             await run(cluster, place)
             assert (len(manifests(place)), await warnings(admin)) == (1, set())
 

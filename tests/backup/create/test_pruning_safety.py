@@ -16,11 +16,11 @@ from penstock.backup.create.manifest_pruner import ManifestPruner
 from penstock.backup.create.prune_job import KeptBackups, prune_all
 from penstock.backup.errors import BackupError
 from penstock.backup.formats.backup_format import encode_manifest, path_of
-from penstock.backup.locations import leases
+from penstock.backup.locations import pins
 from penstock.backup.locations.repository import BackupRepository, damaged_objects
 from penstock.backup.plans.restore_plan import logs_of, targets
 from penstock.backup.restore.backup_reader import BackupReader
-from penstock.backup.restore.verify_job import leased_verify_job
+from penstock.backup.restore.verify_job import pinned_verify_job
 from tests.backup.world import cut_of, write_backup
 from tests.mutation import SourceMutant
 
@@ -140,7 +140,7 @@ async def test_young_segments_outlast_their_backups_only_while_they_are_small(tm
     assert [*await location.objects("segments/")] == [cuts[2].segment.path]
 
 
-# ---- leases
+# ---- pins
 
 
 def before_request(location, turn, action):
@@ -170,7 +170,7 @@ async def test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_co
             async def begin(other=other, read=read, stack=stack):
                 with suppress(BackupError):  # it is too late
                     read.append(
-                        await stack.enter_async_context(leases.reading_chosen(other, lambda: other.find(NAMES[1])))
+                        await stack.enter_async_context(pins.reading_chosen(other, lambda: other.find(NAMES[1])))
                     )
 
             requests = before_request(location, turn, begin)
@@ -190,7 +190,7 @@ async def test_a_reader_keeps_its_backup_if_the_manifests_are_deleted_in_portion
     await test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_come(tmp_path)
 
 
-async def test_a_reader_chooses_again_if_its_backup_is_pruned_before_it_has_the_lease(tmp_path):
+async def test_a_reader_chooses_again_if_its_backup_is_pruned_before_it_has_the_pin(tmp_path):
     location, chosen = await filled(tmp_path), []
 
     async def choose_oldest():
@@ -198,7 +198,7 @@ async def test_a_reader_chooses_again_if_its_backup_is_pruned_before_it_has_the_
         await pruned(location, 2)
         return chosen[-1]
 
-    async with leases.reading_chosen(location, choose_oldest) as manifest:
+    async with pins.reading_chosen(location, choose_oldest) as manifest:
         await pruned(location, 1)
         assert (manifest.name, await whole_backups(tmp_path)) == (NAMES[2], NAMES[2:])
 
@@ -221,7 +221,7 @@ async def test_rule_120_a_backup_that_is_being_made_keeps_what_it_reuses(tmp_pat
     location = await filled(tmp_path)
     await location.store.write(reused := f"segments/{'0' * 64}", b"of an interrupted run")
     os.utime(tmp_path / reused, (0,) * 2)
-    async with leases.writing(location, await location.find(NAMES[2])):
+    async with pins.writing(location, await location.find(NAMES[2])):
         await add(location, LATER)
         await pruned(location, 1)
         assert (await whole_backups(tmp_path), (tmp_path / reused).exists()) == ([*NAMES[2:], LATER], True)
@@ -242,8 +242,8 @@ async def test_rule_120_a_backup_that_appears_while_pruning_runs_keeps_its_objec
     assert await whole_backups(tmp_path) == [NAMES[3], LATER]
 
 
-async def test_the_lease_of_a_killed_command_ends_and_that_of_a_running_one_is_renewed(tmp_path, monkeypatch):
-    monkeypatch.setattr(leases, "RENEW_S", 0)
+async def test_the_pin_of_a_killed_command_ends_and_that_of_a_running_one_is_renewed(tmp_path, monkeypatch):
+    monkeypatch.setattr(pins, "RENEW_S", 0)
     location, writes = await filled(tmp_path), asyncio.Queue()
     write = location.store.write
 
@@ -252,19 +252,19 @@ async def test_the_lease_of_a_killed_command_ends_and_that_of_a_running_one_is_r
         writes.put_nowait(name)
 
     location.store.write = noted
-    async with leases.reading(location, NAMES[0], NAMES[1]):
-        lease = await writes.get()
-        assert await writes.get() == lease
-    await write(lease, b"")
-    assert (await pruned(location, 1, later_ms=leases.LEASE_MS - 60_000)).backups == [NAMES[2]]
-    assert (await pruned(location, 1, later_ms=leases.LEASE_MS + 60_000)).backups == NAMES[:2]
-    assert not (tmp_path / lease).exists()
+    async with pins.reading(location, NAMES[0], NAMES[1]):
+        pin = await writes.get()
+        assert await writes.get() == pin
+    await write(pin, b"")
+    assert (await pruned(location, 1, later_ms=pins.PIN_MS - 60_000)).backups == [NAMES[2]]
+    assert (await pruned(location, 1, later_ms=pins.PIN_MS + 60_000)).backups == NAMES[:2]
+    assert not (tmp_path / pin).exists()
 
 
 @pytest.mark.parametrize(("name", "read"), [(None, NAMES), (NAMES[1][:10], NAMES[1:2])])
 async def test_verify_protects_what_it_reads(tmp_path, name, read):
     location = await filled(tmp_path)
-    async with leased_verify_job(location, name) as job:
+    async with pinned_verify_job(location, name) as job:
         await job.open()
         await add(location, LATER)
         await pruned(location, 1)
@@ -278,11 +278,11 @@ async def test_verify_needs_no_right_to_write_and_creates_no_folder(tmp_path):
         raise BackupError("AccessDenied")
 
     location.store.write = refuse
-    async with leased_verify_job(location, None) as job:
+    async with pinned_verify_job(location, None) as job:
         await job.open()
         assert (await job.run(), [*job.backups]) == ([], NAMES)
     with pytest.raises(BackupError, match="has no backup"):
-        async with leased_verify_job(BackupRepository(str(tmp_path / "typo")), None) as job:
+        async with pinned_verify_job(BackupRepository(str(tmp_path / "typo")), None) as job:
             await job.open()
     assert not (tmp_path / "typo").exists()
 
@@ -315,7 +315,7 @@ MUTANTS = {
     "objects after the newest backup are pruned": SourceMutant(
         run(STAYS_SHORT, "the newest", ""), ManifestPruner, "unneeded", " if one.modified_ms <= newest_ms", ""
     ),
-    "a late lease is not seen": SourceMutant(
+    "a late pin is not seen": SourceMutant(
         run(test_rule_120_a_reader_that_has_its_backup_keeps_it_whenever_it_has_come),
         ManifestPruner,
         "_delete",
@@ -329,7 +329,7 @@ MUTANTS = {
         ", *names_in(new)",
         "",
     ),
-    "a running backup has no lease": SourceMutant(
+    "a running backup has no pin": SourceMutant(
         run(test_rule_120_a_backup_that_is_being_made_keeps_what_it_reuses),
         ManifestPruner,
         "unneeded",

@@ -310,18 +310,18 @@ def test_a_segment_that_is_read_again_after_a_trim_has_no_records_that_were_repl
 # ---- rule 110
 
 
-async def a_lease_lapses(s):
+async def a_safepoint_lapses(s):
     await s.delete_a_key([EXPOSED])
-    s.patch(compaction_bounds, "LEASE_MS", 200)
+    s.patch(compaction_bounds, "SAFEPOINT_MS", 200)
     s.after_the_first_batch(s.remove_the_tombstone)
     return await s.back_up(STATE)
 
 
 def test_rule_110_a_backup_reads_again_if_tombstones_go_meanwhile():
-    assert outcome_of(a_lease_lapses) == ([], KEPT)
+    assert outcome_of(a_safepoint_lapses) == ([], KEPT)
 
 
-async def a_lease_lapses_and_the_next_leader_has_not_compacted(s):
+async def a_safepoint_lapses_and_the_next_leader_has_not_compacted(s):
     """The new leader names the same offset of removed tombstones as the former one did before the reading."""
     plan = Planner.plan
 
@@ -333,14 +333,14 @@ async def a_lease_lapses_and_the_next_leader_has_not_compacted(s):
 
     await s.delete_a_key([EXPOSED, s.other])
     s.patch(Planner, "plan", plan_only_at_the_first_leader)
-    s.patch(compaction_bounds, "LEASE_MS", 200)
+    s.patch(compaction_bounds, "SAFEPOINT_MS", 200)
     s.after_the_first_batch(s.remove_the_tombstone)
     s.before(LogSaver, "_misfit", partial(s.crash_leader, STATE))
     return await s.back_up(STATE)
 
 
 def test_rule_110_a_backup_reads_again_if_the_leader_has_changed():
-    assert outcome_of(a_lease_lapses_and_the_next_leader_has_not_compacted) == ([], KEPT)
+    assert outcome_of(a_safepoint_lapses_and_the_next_leader_has_not_compacted) == ([], KEPT)
 
 
 async def compact_the_only_key(s):

@@ -420,33 +420,33 @@ async def test_rule_30_nothing_is_compacted_without_a_clock_to_be_trusted(store:
     assert (bench.runs, log.state.record_count) == (1, 1)
 
 
-async def test_a_lease_limits_compaction_and_does_not_delay_it_afterwards(store, monkeypatch):
+async def test_a_safepoint_limits_compaction_and_does_not_delay_it_afterwards(store, monkeypatch):
     monkeypatch.setattr(log_compactor, "monotonic_ms", lambda: 0)
     log = grown(store)
     done(store, CheckpointHighWatermark(log, BATCHES))
     bench = Bench(store, log, CONFIG, grows=False)
-    bench.replica.compaction.lease(1, 3, 0)
+    bench.replica.compaction.set_safepoint(1, 3, 0)
     for _ in range(2):
         await bench.compactor.compact_due()
     assert (log.state.cleaned_offset, bench.runs) == (3, 1)
-    bench.replica.compaction.release(1)
+    bench.replica.compaction.end_safepoint(1)
     await bench.compactor.compact_due()
     assert log.state.cleaned_offset == BATCHES
 
 
-async def test_tombstones_that_a_lease_has_saved_go_after_it(store, monkeypatch):
+async def test_tombstones_that_a_safepoint_has_saved_go_after_it(store, monkeypatch):
     monkeypatch.setattr(log_compactor, "monotonic_ms", lambda: 0)
     log = new_log(store)
     append(store, log, record(0, b"k", None), record(1, b"z", b"1"))
     done(store, CheckpointHighWatermark(log, 2))
     bench = Bench(store, log, replace(CONFIG, delete_retention_ms=0), grows=False)
-    bench.replica.passed_offset, leases = 2, bench.replica.compaction
+    bench.replica.passed_offset, safepoints = 2, bench.replica.compaction
     removed = []
-    for when_planned in (lambda: None, lambda: leases.lease(1, 2, 0), lambda: None):
+    for when_planned in (lambda: None, lambda: safepoints.set_safepoint(1, 2, 0), lambda: None):
         bench.when_planned = when_planned
         await bench.compactor.compact_due()
         removed.append(log.state.tombstones_below)
-        leases.release(1)
+        safepoints.end_safepoint(1)
         bench.long_after()
     assert removed == [0, 0, 1]
 

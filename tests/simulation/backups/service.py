@@ -28,7 +28,7 @@ class AuditedStore(LocationClient):
     async def write(self, name, content):
         is_known = self._backups.objects.get(name) == content
         self._backups.objects[name] = content
-        if backup_at(name) and is_known:  # pruning writes an earlier backup back if it has got a lease (rule 120)
+        if backup_at(name) and is_known:  # pruning writes an earlier backup back if it has got a pin (rule 120)
             self._backups.checks.count("manifests written again")
         elif backup_at(name) and self._process.began is not None:
             self._backups.on_manifest(decode_manifest(name, content), self._process.began_for_manifest())

@@ -590,7 +590,7 @@ MUTANTS: tuple[Mutant, ...] = (
         cleanup=True,
     ),
     _mutant(
-        "producers not pinned",
+        "producers not remembered",
         "14",
         "what the log remembers of producers is merged",
         MANY,

@@ -9,7 +9,7 @@ from penstock.backup.create.backup_job import BackupJob
 from penstock.backup.create.backup_run import back_up
 from penstock.backup.create.prune_job import KeptBackups
 from penstock.backup.errors import BackupError
-from penstock.backup.locations.leases import reading_chosen
+from penstock.backup.locations.pins import reading_chosen
 from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import Acl, AclFilter, Consumer, Producer, TopicExistsError, TopicPartition, UnknownTopicError

@@ -39,12 +39,12 @@ from tests.violation import Violation
 
 LIMITS = (
     *SMALL,
-    (compaction_bounds, "LEASE_MS", 1_200),
+    (compaction_bounds, "SAFEPOINT_MS", 1_200),
     (replicas, "CHECKPOINT_TICKS", 1),  # compaction goes only as far as the stored high watermark
     (leaders, "RENEWAL_MS", 300),
     (every_world, "EVENTS_PER_S", 10 * every_world.EVENTS_PER_S),
 )
-"""A frozen backup loses its lease. Two clusters and a dozen programs make more events than other worlds."""
+"""A frozen backup loses its safepoint. Two clusters and a dozen programs make more events than other worlds."""
 GOING_ON_S = 0.7
 """So long the programs get new inputs in the second cluster."""
 DELETED = "records were deleted"

@@ -267,13 +267,13 @@ class MemoryLog(Log):
             if batch.base_offset >= end or (found and max_bytes <= 0):
                 break
             known = producers.get(batch.header.producer_id)
-            pinned = known is not None and any(other.base_offset == batch.base_offset for other in known.batches)
+            remembered = known is not None and any(other.base_offset == batch.base_offset for other in known.batches)
             header = batch.header
             aborted = header.transactional and not header.control
             aborted = aborted and row.is_aborted(header.producer_id, batch.base_offset)
             undone = row.undo[place]
             undo = pack_marker_undo(*undone[1:]) if header.control and undone is not None else b""
-            found.append(StoredBatchRow(batch, 0, row.marks.get(batch.base_offset, NO_TIME), pinned, aborted, undo))
+            found.append(StoredBatchRow(batch, 0, row.marks.get(batch.base_offset, NO_TIME), remembered, aborted, undo))
             max_bytes -= len(batch.payload)
         return LogChunk((row.data, row.cuts), row.state, found)
 

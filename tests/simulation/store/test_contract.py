@@ -461,7 +461,7 @@ def test_rule_14_compaction_spares_what_a_cut_makes_the_newest_of_its_producer_a
     node.done(Append(log, 0, tuple(batch(at, stamp=ProducerStamp(7, 0, at)) for at in range(7))))
     node.done(CheckpointHighWatermark(log, 7))
     node.done(Append(log, 0, tuple(batch(7 + at, stamp=ProducerStamp(7, 1, at)) for at in range(2))))
-    spared = [row.batch.base_offset for row in log.stored_rows(0, 7, 1 << 20).rows if row.pinned]
+    spared = [row.batch.base_offset for row in log.stored_rows(0, 7, 1 << 20).rows if row.remembered]
     node.done(Truncate(log, 0, 7))
     known = log.producer(7)
     assert known is not None

@@ -6,7 +6,7 @@ from dataclasses import replace
 from unittest import mock
 
 from penstock.backup.formats import backup_format, tier_format
-from penstock.backup.locations import index_tree, leases, tier_listing
+from penstock.backup.locations import index_tree, pins, tier_listing
 from penstock.backup.plans import backup_plan, pack_plan
 from penstock.backup.tiers import catalog_writer, inspection, segment_writer
 from penstock.node.partitions.tier import manager, partition_tier
@@ -135,8 +135,8 @@ def in_small(seed):
         (inspection, "VERIFIED_BYTES", rng.choice((500, 1 << 25))),
         (inspection, "VERIFY_MS", VERIFY_MS),
         (backup_plan, "UNNEEDED_SHARE", random.Random(f"{seed} unneeded").choice((0.0, 0.5, UNLIMITED, UNLIMITED))),
-        (leases, "LEASE_MS", 12_000),
-        (leases, "RENEW_S", 2.0),
+        (pins, "PIN_MS", 12_000),
+        (pins, "RENEW_S", 2.0),
         (tier_listing, "MAX_OBJECTS", rng.choice((10, 50_000))),
         (partition_tier, "FIRST_SEGMENTS", rng.choice((1, 32))),
         (manager, "CHECK_MS", CHECK_MS),

@@ -7,7 +7,7 @@ from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
 from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.node.guard.access.leases import AccessLeases
+from penstock.node.guard.access.reauthorization import Reauthorizer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import NO_ACCESS_TABLE
@@ -25,7 +25,7 @@ async def test_an_unknown_token_is_invalid_only_on_a_node_that_serves() -> None:
     async def reason(kind: type[AccessGuard], *, serves: bool) -> Reason:
         deciding = authorizer(serves=serves)
         guard = kind(
-            Authenticator(lambda: NO_ACCESS_TABLE, str, int), deciding, NoAuditLog(), AccessLeases(deciding, int)
+            Authenticator(lambda: NO_ACCESS_TABLE, str, int), deciding, NoAuditLog(), Reauthorizer(deciding, int)
         )
         with pytest.raises(PenstockError) as raised:
             await guard.identify(CallerCredentials("host", "Bearer penstock_new"), "call")

@@ -73,7 +73,7 @@ async def node(tmp_path, monkeypatch):
         await node.get(b"first")
         yield node
     await node.server.stop(None)
-    node.guard.leases.close()
+    node.guard.reauthorizer.close()
     assert (node.counters.running[GRPC, "GetKeys"], node.server.whole_calls.open) == (0, {})
 
 

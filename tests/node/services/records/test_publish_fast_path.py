@@ -16,7 +16,7 @@ from penstock.node.guard.access.call_rules import TOPIC, WRITE
 from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.identity import hash_of, token_text
 from penstock.node.guard.access.interceptor import AccessInterceptor, AuthenticationInterceptor
-from penstock.node.guard.access.leases import AccessLeases
+from penstock.node.guard.access.reauthorization import Reauthorizer
 from penstock.node.guard.access.web_tokens import JwtVerifier
 from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.guard.quotas.meter import QuotaManager
@@ -88,7 +88,7 @@ class Node:
         authorizer = Authorizer(lambda: self.image.access, (), NoAuditLog(), is_current=lambda: True)
         web_tokens = JwtVerifier(WebTokenSettings(provider.path, ISSUER, AUDIENCE, "sub"), self.now_ms)
         logins = Authenticator(lambda: self.image.access, lambda _: None, self.now_ms, web_tokens)
-        self.guard = AccessGuard(logins, authorizer, NoAuditLog(), AccessLeases(authorizer, self.now_ms))
+        self.guard = AccessGuard(logins, authorizer, NoAuditLog(), Reauthorizer(authorizer, self.now_ms))
         self.publisher = PublishHandler(1, locator, forwarder_over(lambda _: None), limits)
         publish_path = PublishFastPath(self.publisher, locator, self.quotas, self.guard, limits.request_objects)
         interceptors = (
@@ -131,7 +131,7 @@ class Node:
 
     def change(self, **access):
         old, self.image = self.image, replace(self.image, access=replace(self.image.access, **access))
-        self.guard.leases.on_change(old.access, self.image.access)
+        self.guard.reauthorizer.on_change(old.access, self.image.access)
 
     def call(self, value=b"v", topic="a", metadata=LOGIN, **options):
         stub = self.channel.unary_unary(METHOD, pb.PublishRequest.SerializeToString, pb.PublishResponse.FromString)
@@ -152,9 +152,9 @@ async def node(tmp_path, monkeypatch):
         await node.call(b"first")
         yield node
     await node.server.stop(None)
-    node.guard.leases.close()
+    node.guard.reauthorizer.close()
     left = node.counters.running[GRPC, "Publish"], node.publisher.unanswered.used, node.memory.held_bytes
-    assert (*left, node.server.whole_calls.open, node.guard.leases._open) == (0, 0, 0, {}, {})
+    assert (*left, node.server.whole_calls.open, node.guard.reauthorizer._open) == (0, 0, 0, {}, {})
 
 
 async def reason_of(call):

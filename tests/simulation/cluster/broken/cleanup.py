@@ -116,7 +116,7 @@ _stored_rows = MemoryLog.stored_rows
 def nothing_pinned(self: MemoryLog, start: int, end: int, max_bytes: int) -> LogChunk:
     """What the log remembers of producers is not kept in its place."""
     stored = _stored_rows(self, start, end, max_bytes)
-    return stored._replace(rows=[row._replace(pinned=False) for row in stored.rows])
+    return stored._replace(rows=[row._replace(remembered=False) for row in stored.rows])
 
 
 _take = BatchRewriter.take

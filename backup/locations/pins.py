@@ -1,8 +1,8 @@
 """Keeps backups from being pruned while a command reads or continues them (rule 120).
 
-A lease is an empty object whose name has the first and the last backup that it protects. Unlike a hold, it ends by
-itself if its command is killed. The command writes the lease and then looks at the backups. Pruning deletes manifests
-and then looks at the leases, so one of the two sees the other.
+A *pin* is an empty object whose name has the first and the last backup that it protects, and ends in ".lease". Unlike a
+hold, it ends by itself if its command is killed. The command writes the pin and then looks at the backups. Pruning
+deletes manifests and then looks at the pins, so one of the two sees the other.
 """
 
 import asyncio
@@ -17,19 +17,19 @@ from penstock.backup.locations.repository import BackupRepository
 from penstock.backup.plans.backup_plan import StoredObjectInfo
 from penstock.client.tasks import cancelled_afterwards, end_tasks
 
-LEASE_MS = 15 * 60_000
-"""A lease ends this long after it was last written. S3 refuses a client whose clock is wrong by more."""
+PIN_MS = 15 * 60_000
+"""A pin ends this long after it was last written. S3 refuses a client whose clock is wrong by more."""
 RENEW_S = 60.0
 RELEASE_S = 5.0
-"""A command that ends waits at most this long for the deletion of its lease."""
+"""A command that ends waits at most this long for the deletion of its pin."""
 CHOICES = 5
-"""The most times that a reader chooses a backup which is pruned before it has its lease."""
+"""The most times that a reader chooses a backup which is pruned before it has its pin."""
 _LATER = "later"
-_LEASE_PATH = re.compile(rf"{FOLDER}({NAME_PATTERN})_({NAME_PATTERN}|{_LATER})_[0-9a-f]{{16}}\.lease", re.ASCII)
+_PIN_PATH = re.compile(rf"{FOLDER}({NAME_PATTERN})_({NAME_PATTERN}|{_LATER})_[0-9a-f]{{16}}\.lease", re.ASCII)
 
 
-class BackupLease(NamedTuple):
-    """A lease in a location."""
+class BackupPin(NamedTuple):
+    """A pin in a location."""
 
     path: str
     first: str
@@ -47,17 +47,17 @@ class BackupLease(NamedTuple):
 
     def has_ended(self, now_ms: int) -> bool:
         """Return whether its command has failed to renew it."""
-        return now_ms - self.modified_ms > LEASE_MS
+        return now_ms - self.modified_ms > PIN_MS
 
 
-def leases_in(listed: Mapping[str, StoredObjectInfo]) -> list[BackupLease]:
-    """Return the leases in a listing of the manifests' folder."""
-    matches = filter(None, map(_LEASE_PATH.fullmatch, listed))
-    return [BackupLease(one[0], one[1], one[2], listed[one[0]].modified_ms) for one in matches]
+def pins_in(listed: Mapping[str, StoredObjectInfo]) -> list[BackupPin]:
+    """Return the pins in a listing of the manifests' folder."""
+    matches = filter(None, map(_PIN_PATH.fullmatch, listed))
+    return [BackupPin(one[0], one[1], one[2], listed[one[0]].modified_ms) for one in matches]
 
 
 @asynccontextmanager
-async def _leased(repository: BackupRepository, first: str, last: str) -> AsyncIterator[None]:
+async def _pinned(repository: BackupRepository, first: str, last: str) -> AsyncIterator[None]:
     path = f"{FOLDER}{first}_{last}_{repository.unique_id()}.lease"
 
     async def renew() -> None:
@@ -81,7 +81,7 @@ async def _leased(repository: BackupRepository, first: str, last: str) -> AsyncI
 @asynccontextmanager
 async def writing(repository: BackupRepository, former: BackupManifest | None) -> AsyncIterator[None]:
     """Protect what a new backup may reuse: the one that it continues, and all later ones. Raises BackupError."""
-    async with _leased(repository, name_at(0) if former is None else former.name, _LATER):
+    async with _pinned(repository, name_at(0) if former is None else former.name, _LATER):
         yield
 
 
@@ -90,7 +90,7 @@ async def reading(repository: BackupRepository, first: str, last: str) -> AsyncI
     """Protect the backups from `first` to `last`, if the location can be written. A reader needs no right to that."""
     async with AsyncExitStack() as stack:
         with suppress(BackupError, OSError):
-            await stack.enter_async_context(_leased(repository, first, last))
+            await stack.enter_async_context(_pinned(repository, first, last))
         yield
 
 

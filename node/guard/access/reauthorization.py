@@ -1,7 +1,7 @@
 """Ends the requests in progress whose callers lose a right that the request was granted, or their credentials.
 
 A request is checked when it begins, and may then wait: for jobs, for records, for a quota, for another node. Its
-`CallerPermissions` remember what they have granted, and `AccessLeases` checks that again whenever users or ACLs change
+`CallerPermissions` remember what they have granted, and `Reauthorizer` checks that again whenever users or ACLs change
 or a token expires. A request that fails this check is cancelled, as if its client had left. So no handler has to check
 after a wait, and a request pays for nothing but an entry in a table (ADR 30).
 
@@ -26,7 +26,7 @@ OnLoss = Callable[[PenstockError], None]
 """Ends a request. Its argument is UNAUTHENTICATED or ACCESS_DENIED."""
 
 
-class AccessLeases:
+class Reauthorizer:
     """The requests in progress at all ports of a node, by their permissions."""
 
     def __init__(self, authorizer: Authorizer, wall_ms: Callable[[], int]) -> None:
@@ -96,16 +96,21 @@ class AccessLeases:
         self._set_timer(min((one.identity.expires_ms or inf for one in self._open), default=inf))
 
 
-class AccessLease:
-    """A call's permission to go on. As a context, it cancels the work in it when that ends, and raises the cause.
+class Reauthorization:
+    """A context that cancels the work of a call when its caller loses a right or the credentials, and raises the cause.
 
     A stream ends with UNAUTHENTICATED or ACCESS_DENIED. For a unary call, see `_error`.
     """
 
     def __init__(
-        self, leases: AccessLeases, permissions: CallerPermissions, *, is_stream: bool = False, is_idle: bool = False
+        self,
+        reauthorizer: Reauthorizer,
+        permissions: CallerPermissions,
+        *,
+        is_stream: bool = False,
+        is_idle: bool = False,
     ) -> None:
-        self._leases = leases
+        self._reauthorizer = reauthorizer
         self._permissions = permissions
         self._is_stream = is_stream
         self.is_idle = is_idle
@@ -116,13 +121,13 @@ class AccessLease:
         self._limit: asyncio.Timeout
 
     async def __aenter__(self) -> Self:
-        # A stream that yields its responses has a new lease for each, so it may have been granted something before.
-        find_loss = self._leases.loss if self._is_stream else self._leases.void_credentials
+        # A stream that yields its responses has a context for each, so it may have been granted something before.
+        find_loss = self._reauthorizer.loss if self._is_stream else self._reauthorizer.void_credentials
         if (loss := find_loss(self._permissions)) is not None:
             raise loss
         self._limit = await asyncio.timeout(None).__aenter__()
-        self._leases.watch(self._permissions, self._end)
-        LEASE.set(self)
+        self._reauthorizer.watch(self._permissions, self._end)
+        REAUTHORIZATION.set(self)
         return self
 
     async def __aexit__(
@@ -130,7 +135,7 @@ class AccessLease:
     ) -> None:
         self.release()
         limit = self._limit
-        del self._limit  # it has the task, whose context has this lease: a cycle that would keep the call's memory
+        del self._limit  # it has the task, whose context has this object: a cycle that would keep the call's memory
         try:
             await limit.__aexit__(kind, error, traceback)
         except TimeoutError:
@@ -147,12 +152,12 @@ class AccessLease:
 
     def check(self) -> None:
         """Raise UNAUTHENTICATED if the credentials have ended, although the work may not be cancelled yet."""
-        if (loss := self._leases.void_credentials(self._permissions)) is not None:
+        if (loss := self._reauthorizer.void_credentials(self._permissions)) is not None:
             raise PenstockError(loss.reason, loss.message, self.told)
 
     def release(self) -> None:
         """Let the call go on to its end, whatever happens to the caller's rights."""
-        self._leases.release(self._permissions)
+        self._reauthorizer.release(self._permissions)
 
     def _end(self, loss: PenstockError) -> None:
         self._loss = loss
@@ -179,16 +184,16 @@ def ended_at_work(loss: PenstockError) -> PenstockError:
     return PenstockError(Reason.OUTCOME_UNKNOWN, f"the call was ended, perhaps after its effect: {loss.message}")
 
 
-LEASE: ContextVar[AccessLease | None] = ContextVar("lease", default=None)
-"""The lease of the gRPC or HTTP call that is being handled. None without a guard."""
+REAUTHORIZATION: ContextVar[Reauthorization | None] = ContextVar("reauthorization", default=None)
+"""The reauthorization of the gRPC or HTTP call that is being handled. None without a guard."""
 
 
 async def sleep_before_effect(seconds: float) -> None:
-    """Delay a call that has changed nothing yet, so that its caller is told so if the lease ends meanwhile."""
-    lease = LEASE.get()
-    if lease is None or lease.is_idle:
+    """Delay a call that has changed nothing yet, so that its caller is told so if it loses a right meanwhile."""
+    reauthorization = REAUTHORIZATION.get()
+    if reauthorization is None or reauthorization.is_idle:
         await asyncio.sleep(seconds)
         return
-    lease.is_idle = True
+    reauthorization.is_idle = True
     await asyncio.sleep(seconds)
-    lease.is_idle = False
+    reauthorization.is_idle = False

@@ -12,7 +12,7 @@ from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
 from penstock.node.guard.access.call_rules import READ, TOPIC
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.node.guard.access.leases import AccessLease, AccessLeases, sleep_before_effect
+from penstock.node.guard.access.reauthorization import Reauthorization, Reauthorizer, sleep_before_effect
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import NO_ACCESS_TABLE, AclInfo
@@ -30,11 +30,11 @@ class Node:
     def __init__(self, *, enforces=True):
         self.table, self.now_ms = replace(NO_ACCESS_TABLE, acls=frozenset({ALL})), 0
         self.authorizer = Authorizer(lambda: self.table, (), NoAuditLog(), is_current=lambda: True, enforces=enforces)
-        self.leases = AccessLeases(self.authorizer, lambda: self.now_ms)
+        self.reauthorizer = Reauthorizer(self.authorizer, lambda: self.now_ms)
 
     def change(self, *acls):
         old, self.table = self.table, replace(self.table, acls=frozenset(acls))
-        self.leases.on_change(old, self.table)
+        self.reauthorizer.on_change(old, self.table)
 
     def caller(self, expires_ms=0):
         return CallerPermissions(self.authorizer, CallerIdentity("ann", "::1", "jwt", expires_ms=expires_ms))
@@ -43,7 +43,7 @@ class Node:
         """Return the list that gets a request's loss."""
         caller, losses = self.caller(expires_ms), []
         check(caller)
-        self.leases.watch(caller, losses.append)
+        self.reauthorizer.watch(caller, losses.append)
         return losses
 
 
@@ -71,7 +71,7 @@ def test_a_node_that_only_reports_ends_nothing():
 async def test_each_token_ends_at_its_own_time():
     node, ended = Node(), {expires_ms: asyncio.Event() for expires_ms in (3, 1, 2, 0)}
     for expires_ms, event in ended.items():
-        node.leases.watch(node.caller(expires_ms), lambda _, event=event: event.set())
+        node.reauthorizer.watch(node.caller(expires_ms), lambda _, event=event: event.set())
     for node.now_ms in (1, 2, 3):
         await ended[node.now_ms].wait()
         assert {when for when, event in ended.items() if event.is_set()} == set(range(1, node.now_ms + 1))
@@ -98,7 +98,7 @@ async def test_a_call_that_may_have_had_its_effect_is_not_told_that_it_was_refus
     async def call():
         caller = node.caller()
         caller.check(READ, TOPIC, "t1")
-        async with AccessLease(node.leases, caller, **options):
+        async with Reauthorization(node.reauthorizer, caller, **options):
             await work()
 
     task = asyncio.create_task(call())
@@ -115,7 +115,7 @@ async def test_a_stream_drops_a_response_that_it_has_made_after_the_loss():
     caller = node.caller()
     caller.check(READ, TOPIC, "t1")
     with pytest.raises(PenstockError, match="may not READ"):
-        async with AccessLease(node.leases, caller, is_stream=True):
+        async with Reauthorization(node.reauthorizer, caller, is_stream=True):
             node.change()
 
 
@@ -124,7 +124,7 @@ async def test_a_cancelled_call_is_freed_without_the_garbage_collector():
     node = Node()
 
     async def call():
-        async with AccessLease(node.leases, node.caller(), is_stream=True):
+        async with Reauthorization(node.reauthorizer, node.caller(), is_stream=True):
             pass
         await asyncio.Event().wait()
 
