@@ -112,7 +112,7 @@ _UNTIL_S = 4_102_444_800  # the start of the year 2100
 PER_SECOND = {"seconds": 1, "milliseconds": 10**3, "microseconds": 10**6, "nanoseconds": 10**9}
 """The units in which times since 1970 are counted."""
 _FROM_S, _FINER_FROM_S = 100_000_000, 1_010_000_000
-"""The earliest time for which a number is suspected to be in a coarser unit than expected, and in a finer one. The
+"""The earliest time for which a number is presumed to be in a coarser unit than expected, and in a finer one. The
 latest is in 2100. The second bound leaves out 10**15, which as ms often means "never"."""
 
 

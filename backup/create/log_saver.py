@@ -241,7 +241,7 @@ class LogSaver:
         is_trusted = self._run.location.is_trusted or log in catalog.rows
         is_joined = row.start == position.offset if plan.segments else row.start <= position.offset
         entries = [*row.entries] if is_trusted and is_joined and row.end <= extent.at.stable else []
-        if catalog.inspection.is_suspect(log) and log not in catalog.rows:
+        if catalog.inspection.needs_check(log) and log not in catalog.rows:
             segments = await catalog.indexes.segments(entries, log.partition, extent.at.log_start)
             if problems := await catalog.inspection.problems(log, segments):
                 entries = [*takewhile(lambda entry: entry not in problems, segments)]

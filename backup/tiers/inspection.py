@@ -169,7 +169,7 @@ class TierInspection:
 
     # ---- suspects
 
-    def is_suspect(self, log: LogId) -> bool:
+    def needs_check(self, log: LogId) -> bool:
         """Return whether a partition's objects must be checked before its row is continued."""
         return self.checks_all or log in self._suspects
 

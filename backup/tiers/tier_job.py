@@ -200,7 +200,7 @@ class TierWriter:
         if index.common_end(self._epochs.end_of) < index.end or index.start > log.start_offset:
             return True
         is_unreadable = log.HasField("unreadable_offset") or log.tier.missing_end_offset > log.start_offset
-        return is_unreadable or self._catalog.inspection.is_suspect(self._id)
+        return is_unreadable or self._catalog.inspection.needs_check(self._id)
 
     async def _check(self, *, is_trusted: bool) -> list[StoredBatch]:
         """Keep the entries that remain valid. If one must be rewritten and has left the disks, return its batches."""

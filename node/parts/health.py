@@ -205,7 +205,7 @@ class HealthSubsystem(Subsystem):
         symptoms = Symptoms(self._oldest_work(), streams, self._loop.is_slow, hindrance, self._replicas.take_appended())
         verdict = self._judge.tick(symptoms, now_ms)
         links.tick((image.nodes or config.voters).keys() - {config.node_id}, verdict, now_ms)
-        self._replicas.unfit = frozenset(() if verdict.why else table.unfit_suspects())  # it blames no others then
+        self._replicas.unfit = frozenset(() if verdict.why else table.unfit_nodes())  # it blames no others then
         self._replicas.own_wait_ms = self._judge.longest_wait_ms
 
     def _oldest_work(self) -> OldestWork:

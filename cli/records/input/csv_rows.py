@@ -186,7 +186,7 @@ _OPENS = re.compile(f'(?:^|[{SEPARATORS}])"')  # a quote that begins a cell
 _SHOWN = 40
 
 
-def suspects(name: str, first_row: str = "") -> str:
+def possible_separators(name: str, first_row: str = "") -> str:
     """Return the characters that might be separators in a file whose header has only this one name."""
     names = name if _NOT_IN_NAMES.search(first_row) else name + first_row
     return _USUAL + "".join(one for one in _RARE if one in names)
@@ -211,7 +211,7 @@ def first_rows(lines: Iterator[tuple[str, bool]], separators: str) -> list[str]:
 def check_single_column(head: CsvHeader, lines: Sequence[str], given_separator: str | None) -> None:
     """Raise InputError if, from some line on, at least half of these lines have several cells."""
     rows = {number: row for number, row in _numbered_rows(lines, head.lines + 1) if row.strip().strip(SEPARATORS)}
-    separators = given_separator or suspects(head.names[0], next(iter(rows.values()), ""))
+    separators = given_separator or possible_separators(head.names[0], next(iter(rows.values()), ""))
     for separator in sorted(separators, key=lambda one: -sum(one in line for line in lines)):
         # The rows with several cells. The first of them must be near enough to the top to be the real header.
         cells_by_line = {number: width for number, line in rows.items() if (width := width_of(line, separator)) > 1}
@@ -284,7 +284,9 @@ def entries(
         what = f"should name the columns, but has {data_like[:_SHOWN]!r}"
         raise InputError(head.line, f"{what}: {as_data}; {_if_names(head.line)}")
     if is_guess and len(head.names) == 1:
-        lines.ahead = first_rows(((line, lines.is_last_yet) for line in lines), separator or suspects(head.names[0]))
+        lines.ahead = first_rows(
+            ((line, lines.is_last_yet) for line in lines), separator or possible_separators(head.names[0])
+        )
         check_single_column(head, lines.ahead, separator)
     yield from _rows(lines, head, _CsvRowConverter(head, columns), progress, from_line)
 

@@ -14,7 +14,7 @@ from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import (
     ELECTIONS_PER_COMMAND,
-    NO_SUSPECTS,
+    NO_IMPAIRMENTS,
     PendingElectionTracker,
     departures,
     successions,
@@ -69,7 +69,7 @@ class ControllerCore:
         self._leaders = PendingElectionTracker(
             timing.preferred_leader_delay_ms, STALL_SESSIONS * timing.session_timeout_ms
         )
-        self.suspects = NO_SUSPECTS
+        self.impairments = NO_IMPAIRMENTS
         """The nodes that should not lead, because they have broken links or are unfit. The shell updates this."""
         self.may_follow_outage = True
         """Whether this term may follow an outage of the whole cluster, so that all nodes are just starting."""
@@ -101,7 +101,7 @@ class ControllerCore:
         self._follow_nodes(image, now_ms)
         if image.feature_level < OLDEST_LEVEL:
             return ControllerDecision(self._upgrade.next_commands(image, self._sessions.unconnected, now_ms))
-        self._leaders.update(image, now_ms, self.suspects)
+        self._leaders.update(image, now_ms, self.impairments)
         self._reassignments.update(image)
         fences = [self._fence(node) for node in self._overdue(image, now_ms)]
         if fences:  # elections wait until these are applied: a node may register again just before it is fenced
@@ -147,7 +147,7 @@ class ControllerCore:
         answer.id_grants.extend(self._usage.heard(image, request, now_ms))
         if request.draining:
             self._stopping[node.node_id] = node.node_epoch
-            self._leaders.update(image, now_ms, self.suspects)
+            self._leaders.update(image, now_ms, self.impairments)
             # The node stops when this is 0. So it is 1 until the metadata shows the node as draining.
             answer.leaderships = self._leaders.movable_from(node.node_id) if node.draining else 1
         return answer
@@ -205,7 +205,7 @@ class ControllerCore:
             by_leader.setdefault(change.leader, []).append(change)
         parts = (part for changes in by_leader.values() for part in _parts(changes, ELECTIONS_PER_COMMAND))
         shrink = [pb.MetadataCommand(alter_isr=pb.AlterIsr(changes=part)) for part in parts]
-        return _elect(list(successions(image, node_id, self.suspects))) + shrink
+        return _elect(list(successions(image, node_id, self.impairments))) + shrink
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
         """Start a node's session after its registration was applied. `wall_ms` is its clock, as it reported it."""

@@ -4,12 +4,12 @@ A partition needs an election in four cases:
 
 - It has no live leader. `choose_leader` picks one.
 - Another in-sync replica should lead: the preferred one is back, or the leader is about to stop, has a full store, or
-  is a suspect (rule 70). `better_leader` picks it.
+  is impaired (rule 70). `better_leader` picks it.
 - It is stalled: it stays below its minimum ISR although enough replicas are live, so the fault may be the leader's.
   `rescuer` picks a member of the ELR (the eligible leader replicas) to try instead. That election is a rescue.
 - Its reassignment cannot end without a full node in the ISR (rule 122). `full_leader_for_move` picks that node.
 
-A suspect is a node that has broken links or is unfit to lead (see `links.table`). A full node is one whose store is
+An impaired node is one that has broken links or is unfit to lead (see `links.table`). A full node is one whose store is
 full, so that it refuses appends.
 
 The module has three parts: those choices, each for one partition; `PendingElectionTracker`, which follows the metadata
@@ -31,9 +31,9 @@ from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, Par
 from penstock.raft.metadata.isr import is_exhausted, is_full, is_live
 from penstock.v1 import common_pb2 as common
 
-Suspects = Mapping[int, int]
-"""The suspects' weights by node id: the higher, the worse. At weight 0, a node keeps leaderships, but regains none."""
-NO_SUSPECTS: Suspects = frozendict()
+Impairments = Mapping[int, int]
+"""The weights of impaired nodes by id: the higher, the worse. At 0, a node keeps leaderships, but regains none."""
+NO_IMPAIRMENTS: Impairments = frozendict()
 
 
 # ---- The choice of a leader for one partition.
@@ -54,7 +54,7 @@ class _Drawbacks(NamedTuple):
     is_full: bool
     is_avoided: bool
     is_stopping: bool
-    suspect_weight: int
+    impairment: int
     is_leaving: bool
     """A reassignment removes this replica."""
 
@@ -65,7 +65,7 @@ def choose_leader(
     *,
     unclean_allowed: bool = False,
     avoid: Collection[int] = (),
-    suspects: Suspects = NO_SUSPECTS,
+    impairments: Impairments = NO_IMPAIRMENTS,
 ) -> LeaderChoice | None:
     """Return the next leader, or None if no replica can lead. Only live replicas count, in this order:
 
@@ -73,7 +73,8 @@ def choose_leader(
     2. a member of the ELR
     3. if `unclean_allowed`: any replica that was not just added by a reassignment. It may lack acknowledged records
 
-    In 2 and 3, full nodes come last, and suspects just before them. Among equals, the first in `info.replicas` wins.
+    In 2 and 3, full nodes come last, and impaired ones just before them. Among equals, the first in `info.replicas`
+    wins.
     """
     live = [node for node in info.replicas if is_live(nodes, node)]
     if in_sync := [node for node in live if node in info.isr]:
@@ -84,13 +85,13 @@ def choose_leader(
                 is_full=is_full(nodes, node),
                 is_avoided=node in avoid,
                 is_stopping=nodes[node].draining,
-                suspect_weight=suspects.get(node, 0),
+                impairment=impairments.get(node, 0),
                 is_leaving=node in leaving,
             )
 
         leader = min(in_sync, key=drawbacks)
         return LeaderChoice(leader, initial_isr(leader, in_sync, nodes))
-    live.sort(key=lambda node: (is_full(nodes, node), suspects.get(node, 0)))
+    live.sort(key=lambda node: (is_full(nodes, node), impairments.get(node, 0)))
     for node in live:
         if node in info.elr:
             return LeaderChoice(node, (node,))
@@ -114,11 +115,13 @@ def needs_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> bool:
     return info.leader == NO_LEADER or not is_live(nodes, info.leader)
 
 
-def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: Suspects = NO_SUSPECTS) -> int | None:
+def better_leader(
+    info: PartitionInfo, nodes: Mapping[int, NodeInfo], impairments: Impairments = NO_IMPAIRMENTS
+) -> int | None:
     """Return another in-sync replica that should replace a live leader, or None.
 
-    That is the preferred replica (the first) if it is in sync and not a suspect. If the leader is about to stop or its
-    store is full, any other replica will do. If the leader is a suspect, any less suspect replica will do. A node with
+    That is the preferred replica (the first) if it is in sync and not impaired. If the leader is about to stop or its
+    store is full, any other replica will do. If the leader is impaired, any less impaired replica will do. A node with
     a full store replaces only a leader that stops.
     """
     leader, leaving = info.leader, info.removing
@@ -127,40 +130,40 @@ def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: 
     ]
     if not candidates or leader == NO_LEADER:
         return None
-    best = min(candidates, key=lambda node: (is_full(nodes, node), suspects.get(node, 0), node in leaving))
+    best = min(candidates, key=lambda node: (is_full(nodes, node), impairments.get(node, 0), node in leaving))
     if best == leader:
         return None
     if leader in nodes and nodes[leader].draining:
         return best
     if is_full(nodes, best):
         return None
-    if is_full(nodes, leader) or suspects.get(leader, 0) > suspects.get(best, 0):
+    if is_full(nodes, leader) or impairments.get(leader, 0) > impairments.get(best, 0):
         return best
     # The leader can go on, so only the preferred replica is worth an election.
-    return best if best == info.replicas[0] and best not in suspects else None
+    return best if best == info.replicas[0] and best not in impairments else None
 
 
 def rescuer(
-    info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
+    info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], impairments: Impairments
 ) -> int | None:
     """Return a member of `elr` that might gather the `minimum` of in-sync replicas, which the live leader lacks.
 
     Return None if too few replicas are live and have room, since no leader could gather the minimum then.
     """
     with_room = [node for node in info.replicas if is_live(nodes, node) and not is_full(nodes, node)]
-    leader_weight = suspects.get(info.leader, 0)
+    leader_weight = impairments.get(info.leader, 0)
     eligible = [
         node
         for node in with_room
-        if node in elr and not nodes[node].draining and suspects.get(node, 0) <= leader_weight
+        if node in elr and not nodes[node].draining and impairments.get(node, 0) <= leader_weight
     ]
     if not eligible or info.copies(with_room) < minimum:
         return None
-    return min(eligible, key=lambda node: suspects.get(node, 0))
+    return min(eligible, key=lambda node: impairments.get(node, 0))
 
 
 def full_leader_for_move(
-    info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
+    info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], impairments: Impairments
 ) -> int | None:
     """Return a full member of `elr` that must lead so that a reassignment can end, or None (rule 122).
 
@@ -170,16 +173,18 @@ def full_leader_for_move(
     if info.copies(_with_room(info.target, nodes)) >= minimum:
         return None
     full = (node for node in info.target if node in elr and is_full(nodes, node))
-    return next((node for node in full if _is_steady(node, nodes, suspects)), None)
+    return next((node for node in full if _is_steady(node, nodes, impairments)), None)
 
 
-def leads_until_moved(info: PartitionInfo, minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> bool:
+def leads_until_moved(
+    info: PartitionInfo, minimum: int, nodes: Mapping[int, NodeInfo], impairments: Impairments
+) -> bool:
     """Return whether a full leader stays until its partition's reassignment has ended (rule 122).
 
     It does if fewer than `minimum` ISR members have room. A successor with room could not take appends either, and
     would start without the full members that the reassignment needs.
     """
-    if not info.target or not is_full(nodes, info.leader) or not _is_steady(info.leader, nodes, suspects):
+    if not info.target or not is_full(nodes, info.leader) or not _is_steady(info.leader, nodes, impairments):
         return False
     return info.copies(_with_room(info.isr, nodes)) < minimum
 
@@ -188,9 +193,9 @@ def _with_room(node_ids: Iterable[int], nodes: Mapping[int, NodeInfo]) -> list[i
     return [node for node in node_ids if not is_full(nodes, node)]
 
 
-def _is_steady(node: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> bool:
-    """Return whether the node is live, and neither about to stop nor a suspect."""
-    return is_live(nodes, node) and not nodes[node].draining and not suspects.get(node, 0)
+def _is_steady(node: int, nodes: Mapping[int, NodeInfo], impairments: Impairments) -> bool:
+    """Return whether the node is live, and neither about to stop nor impaired."""
+    return is_live(nodes, node) and not nodes[node].draining and not impairments.get(node, 0)
 
 
 def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: Mapping[int, NodeInfo]) -> pb.Election:
@@ -290,13 +295,13 @@ class _NodeStatus:
     is_fenced: bool
     is_stopping: bool
     is_full: bool
-    suspect_weight: int | None
-    """None if it is no suspect. That differs from 0: see `Suspects`."""
+    impairment: int | None
+    """None if it is not impaired. That differs from 0: see `Impairments`."""
 
     @property
     def is_fit(self) -> bool:
         """Whether it may keep its leaderships."""
-        return not (self.is_fenced or self.is_stopping or self.is_full or self.suspect_weight)
+        return not (self.is_fenced or self.is_stopping or self.is_full or self.impairment)
 
 
 @dataclass(slots=True)
@@ -314,7 +319,7 @@ class _NodeHistory:
 
 
 class PendingElectionTracker:
-    """The pending elections, based on the image and the suspects last given to `update`.
+    """The pending elections, based on the image and the impairments last given to `update`.
 
     A cluster may have very many partitions. So `update` checks only those that changed, or that have a replica on a
     node that changed. It compares them by identity, since images share what a command did not change.
@@ -325,7 +330,7 @@ class PendingElectionTracker:
         self._stall_ms = stall_ms
         self._forgiven_ms = forgiven_ms = FORGIVEN_DELAYS * preferred_leader_delay_ms
         self._image = MetadataImage()
-        self._suspects = NO_SUSPECTS
+        self._impairments = NO_IMPAIRMENTS
         self._pending: dict[Key, _Pending] = {}
         """Only the partitions that need an election, so that `due` and `rest_ms` need not pass over the others."""
         self._below_min_isr: dict[Key, _BelowMinIsr] = {}
@@ -336,12 +341,12 @@ class PendingElectionTracker:
         self._returned_ms = -PREFERRED_PAUSE_MS
         """When leaderships last returned to preferred leaders."""
 
-    def update(self, image: MetadataImage, now_ms: int, suspects: Suspects = NO_SUSPECTS) -> None:
+    def update(self, image: MetadataImage, now_ms: int, impairments: Impairments = NO_IMPAIRMENTS) -> None:
         """Use a newer image."""
-        old_image, old_suspects = self._image, self._suspects
-        self._image, self._suspects = image, self._with_formerly_slow(suspects, now_ms)
+        old_image, old_impairments = self._image, self._impairments
+        self._image, self._impairments = image, self._with_formerly_slow(impairments, now_ms)
         changed_nodes: set[int] = set()
-        if image.nodes is not old_image.nodes or self._suspects != old_suspects:
+        if image.nodes is not old_image.nodes or self._impairments != old_impairments:
             changed_nodes = self._follow_nodes(old_image.nodes, image.nodes, now_ms)
         if image.topics is old_image.topics and not changed_nodes:
             return
@@ -390,21 +395,21 @@ class PendingElectionTracker:
 
     # ---- Following the nodes.
 
-    def _with_formerly_slow(self, suspects: Suspects, now_ms: int) -> Suspects:
+    def _with_formerly_slow(self, impairments: Impairments, now_ms: int) -> Impairments:
         """While a node is slow, count those that recently were as slow too.
 
         Otherwise a load that makes any leader slow would pass the leaderships from node to node for ever.
         """
-        if not any(map(_is_slow, suspects.values())):
-            return suspects
+        if not any(map(_is_slow, impairments.values())):
+            return impairments
         former = [node for node, history in self._histories.items() if history.was_recently_slow(now_ms)]
-        return {**suspects, **{node: max(suspects.get(node, 0), SLOW_WEIGHT) for node in former}}
+        return {**impairments, **{node: max(impairments.get(node, 0), SLOW_WEIGHT) for node in former}}
 
     def _follow_nodes(self, old: Mapping[int, NodeInfo], nodes: Mapping[int, NodeInfo], now_ms: int) -> set[int]:
         """Renew the nodes' statuses and histories. Return the nodes whose status has changed, come or gone."""
         before = self._statuses
         self._statuses = after = {
-            node: _NodeStatus(info.fenced, info.draining, is_full(nodes, node), self._suspects.get(node))
+            node: _NodeStatus(info.fenced, info.draining, is_full(nodes, node), self._impairments.get(node))
             for node, info in nodes.items()
         }
         for node in nodes.keys() & old.keys():
@@ -419,7 +424,7 @@ class PendingElectionTracker:
         status, history = self._statuses[node], self._histories[node]
         if status.is_stopping:  # a planned stop is no failure, and the node starts afresh
             history.relapses, history.slow_until_ms = Relapses(self._forgiven_ms), None
-        elif _is_slow(status.suspect_weight or 0) and not history.was_recently_slow(now_ms):
+        elif _is_slow(status.impairment or 0) and not history.was_recently_slow(now_ms):
             history.relapses.on_failed(now_ms, STALL_RELAPSES)
             history.slow_until_ms = now_ms + self._return_delay_ms(node)
         elif not status.is_fit or has_registered:
@@ -452,20 +457,20 @@ class PendingElectionTracker:
         if successor is None:
             return None
         if self._is_leader_worse(key, than=successor):
-            # A suspect leader may not have checked the log of a node that has restarted. So among equally good
+            # An impaired leader may not have checked the log of a node that has restarted. So among equally good
             # successors, prefer the one whose process has run longest.
             oldest_first = tuple(sorted(info.replicas, key=lambda node: self._histories[node].start_epoch))
             if oldest_first != info.replicas:
                 reordered = replace(info, replicas=oldest_first)
-                successor = better_leader(reordered, self._image.nodes, self._suspects) or successor
+                successor = better_leader(reordered, self._image.nodes, self._impairments) or successor
         planned = self._pending.get(key, _NOTHING_PENDING).move
         return planned if planned and planned.successor == successor else _LeaderMove(successor, since_ms=now_ms)
 
     def _better_leader(self, key: Key, info: PartitionInfo) -> int | None:
         nodes = self._image.nodes
-        if leads_until_moved(info, self._topic(key).config.min_insync_replicas, nodes, self._suspects):
+        if leads_until_moved(info, self._topic(key).config.min_insync_replicas, nodes, self._impairments):
             return None
-        return better_leader(info, nodes, self._suspects)
+        return better_leader(info, nodes, self._impairments)
 
     def _plan_from_elr(self, key: Key, info: PartitionInfo, now_ms: int) -> tuple[_Rescue | None, int | None]:
         """Return the two ways in which an ELR member may replace a live leader: a rescue, and a full leader."""
@@ -485,11 +490,11 @@ class PendingElectionTracker:
             if self._histories[node].start_epoch < below.since_version or self._is_leader_worse(key, than=node)
         ]
         rescue = None
-        if (successor := rescuer(info, trusted, minimum, nodes, self._suspects)) is not None:
+        if (successor := rescuer(info, trusted, minimum, nodes, self._impairments)) is not None:
             planned = self._pending.get(key, _NOTHING_PENDING).rescue
             since_ms = planned.since_ms if planned and planned.leader_epoch == info.leader_epoch else now_ms
             rescue = _Rescue(successor, since_ms, info.leader_epoch)
-        return rescue, full_leader_for_move(info, trusted, minimum, nodes, self._suspects)
+        return rescue, full_leader_for_move(info, trusted, minimum, nodes, self._impairments)
 
     # ---- Deciding when an election is due.
 
@@ -536,7 +541,7 @@ class PendingElectionTracker:
         """Elect a leader for a partition that has none, if a replica can lead."""
         unclean_allowed = self._topic(key).config.unclean_leader_election
         choice = choose_leader(
-            self._info(key), self._image.nodes, unclean_allowed=unclean_allowed, suspects=self._suspects
+            self._info(key), self._image.nodes, unclean_allowed=unclean_allowed, impairments=self._impairments
         )
         return None if choice is None else self._election(key, choice)
 
@@ -578,8 +583,8 @@ class PendingElectionTracker:
         return {key: pending.rescue for key, pending in self._pending.items() if pending.rescue}
 
     def _is_leader_worse(self, key: Key, *, than: int) -> bool:
-        """Return whether the partition's leader is a worse suspect than another node."""
-        return self._suspects.get(self._info(key).leader, 0) > self._suspects.get(than, 0)
+        """Return whether the partition's leader is more impaired than another node."""
+        return self._impairments.get(self._info(key).leader, 0) > self._impairments.get(than, 0)
 
 
 def _is_slow(weight: int) -> bool:
@@ -590,12 +595,12 @@ def _is_slow(weight: int) -> bool:
 # ---- Elections on request: for a node that has restarted, an operator, or a leader that resigns.
 
 
-def successions(image: MetadataImage, node_id: int, suspects: Suspects = NO_SUSPECTS) -> Iterator[pb.Election]:
+def successions(image: MetadataImage, node_id: int, impairments: Impairments = NO_IMPAIRMENTS) -> Iterator[pb.Election]:
     """Yield an election for each partition that a restarted node leads, if another ISR member can lead (rule 27)."""
     nodes = image.nodes
     for topic in image.topics.values():
         for info in (info for info in topic.partitions if info.leader == node_id):
-            choice = choose_leader(info, nodes, avoid=(node_id,), suspects=suspects)
+            choice = choose_leader(info, nodes, avoid=(node_id,), impairments=impairments)
             if choice is not None and choice.leader != node_id:
                 isr = _isr_without(node_id, topic, replace(info, isr=choice.isr)) or choice.isr
                 yield election(topic.topic_id, info, LeaderChoice(choice.leader, isr), nodes)

@@ -1,6 +1,6 @@
-"""Tracks broken network links between nodes, and derives the "suspects": nodes that should not lead (rule 69).
+"""Tracks broken network links between nodes, and derives the *impaired* nodes, which should not lead (rule 69).
 
-A node is also a suspect if it is "unfit": it reports that its work waits (see `vitals.judgement`), or that its metadata
+A node is also impaired if it is "unfit": it reports that its work waits (see `vitals.judgement`), or that its metadata
 lags. `shell` sends the probes.
 
 Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
@@ -97,7 +97,7 @@ class LinkTable:
         """For each peer, the number of consecutive connections that did not last."""
         self._reports: dict[int, tuple[int, pb.LinkReport]] = {}
         """The last report of each node, with the time at which it was made."""
-        self._suspects: dict[int, tuple[int, int]] = {}
+        self._impairments: dict[int, tuple[int, int]] = {}
         """The weight of each node that is worse off than the best one, and since when it is."""
 
     @property
@@ -119,7 +119,7 @@ class LinkTable:
     # ---- events
 
     def tick(self, peers: Collection[int], verdict: Verdict, now_ms: int) -> None:
-        """Update the suspects. `peers` are the other nodes. `verdict` says whether this node can work."""
+        """Update the impairments. `peers` are the other nodes. `verdict` says whether this node can work."""
         if self._peers != peers:
             self._peers = frozenset(peers)
             self._failing = {node: span for node, span in self._failing.items() if node in peers}
@@ -127,8 +127,8 @@ class LinkTable:
             self._reports = {node: report for node, report in self._reports.items() if node in peers}
         self._running = self._own(now_ms)
         self._verdict, self._unfit_ms = verdict, self._unfit_ms if self._verdict.why else now_ms
-        previous = self._suspects
-        self._suspects = {
+        previous = self._impairments
+        self._impairments = {
             node: (weight, previous[node][1] if node in previous else now_ms)
             for node, weight in self._weights(now_ms).items()
         }
@@ -237,27 +237,27 @@ class LinkTable:
             if report.unfit
         ]
 
-    def suspects(self, now_ms: int) -> dict[int, int]:
+    def impairments(self, now_ms: int) -> dict[int, int]:
         """Return the nodes that should give way to others, each with a weight: the higher, the worse.
 
         A node's weight is that of its broken links, minus that of the best node. A link weighs less the more broken
         links its other end has, because that end is then more likely at fault. So a node that is cut off from all
-        others is the only suspect, while a single broken link makes suspects of both its ends. Nodes notice a change
+        others is the only impaired one, while a single broken link impairs both its ends. Nodes notice a change
         one after the other, so a difference counts only when it has lasted for a round.
         """
         return {
             node: weight
-            for node, (weight, since_ms) in self._suspects.items()
+            for node, (weight, since_ms) in self._impairments.items()
             if weight >= SLOW_FOLLOWER_WEIGHT or now_ms - since_ms >= self._round_ms
         }
 
-    def unfit_suspects(self) -> list[int]:
+    def unfit_nodes(self) -> list[int]:
         """Return the nodes that could not do their work at the last tick."""
-        return [node for node, (weight, _) in self._suspects.items() if weight >= SLOW_FOLLOWER_WEIGHT]
+        return [node for node, (weight, _) in self._impairments.items() if weight >= SLOW_FOLLOWER_WEIGHT]
 
     def doubted(self, now_ms: int) -> dict[int, int]:
-        """Return the suspects, plus the nodes that are about to become suspects, with weight 0."""
-        return dict.fromkeys(self._suspects, 0) | self.suspects(now_ms)
+        """Return the impairments, plus the nodes that are about to be impaired, with weight 0."""
+        return dict.fromkeys(self._impairments, 0) | self.impairments(now_ms)
 
     def confirmed_version(self) -> int:
         """Return a metadata version that two other nodes have applied. One alone may be the broken one."""

@@ -1,9 +1,9 @@
 """Tracks the damage in this node's logs, starts repairs, and retries those that have failed. Loop thread only.
 
-A log with damage has one task, which works in rounds. A *suspect* is an offset range that may be damaged. Each round
-reads the suspects again, so a readable batch never counts as damaged. The list is not persisted: the scrubber, which
-reads the store in the background, reports the damage again after a restart. A *block* is the store's unit of batches.
-Rule numbers refer to docs/internals/replication-rules.md.
+A log with damage has one task, which works in rounds. An offset range that may be damaged is *unchecked*. Each round
+reads those again, so a readable batch never counts as damaged. The list is not persisted: the scrubber, which reads the
+store in the background, reports the damage again after a restart. A *block* is the store's unit of batches. Rule
+numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio
@@ -88,12 +88,12 @@ class RepairCounts:
 
 @dataclass(slots=True)
 class _DamagedLog:
-    """The suspected and the confirmed damage of one log."""
+    """The possible and the confirmed damage of one log."""
 
-    suspects: dict[int, int] = field(default_factory=dict)
+    unchecked: dict[int, int] = field(default_factory=dict)
     """The ranges that must be read to check for damage, as start -> end. They are read in portions, in turn."""
     segments: dict[int, bool] = field(default_factory=dict)
-    """The segments with reported damage, each with whether all its blocks have become suspects."""
+    """The segments with reported damage, each with whether all its blocks were added to `unchecked`."""
     known: list[Damage] = field(default_factory=list)
     """The confirmed damage, in offset order. Adjacent ranges that are alike are merged."""
     files: set[str] = field(default_factory=set)
@@ -105,7 +105,7 @@ class _DamagedLog:
     reported: asyncio.Event = field(default_factory=asyncio.Event)  # set to end the pause before the next round
     progress: asyncio.Event = field(default_factory=asyncio.Event)
     """Set and replaced after each step."""
-    reading: tuple[int, int] = (0, 0)  # the suspect that is being read now
+    reading: tuple[int, int] = (0, 0)  # the unchecked range that is being read now
     repaired: tuple[int, Damage] | None = None
     """The time of the current round's first repair, and the damage that it repaired last."""
     task: asyncio.Task[None] | None = None
@@ -115,14 +115,14 @@ class _DamagedLog:
     def damage_at(self, offset: int) -> Damage | None:
         return next((each for each in self.known if each.start <= offset < each.end), None)
 
-    def is_suspected(self, offset: int) -> bool:
-        return any(start <= offset < end for start, end in (self.reading, *self.suspects.items()))
+    def is_unchecked(self, offset: int) -> bool:
+        return any(start <= offset < end for start, end in (self.reading, *self.unchecked.items()))
 
-    def suspect(self, start: int, end: int, *, is_urgent: bool = False) -> None:
+    def add_unchecked(self, start: int, end: int, *, is_urgent: bool = False) -> None:
         if start < end:
-            self.suspects[start] = max(end, self.suspects.get(start, end))
+            self.unchecked[start] = max(end, self.unchecked.get(start, end))
             if is_urgent:
-                self.suspects = {start: end} | self.suspects  # moves it to the front
+                self.unchecked = {start: end} | self.unchecked  # moves it to the front
 
     def forget(self, start: int, end: int) -> None:
         """Remove [start, end) from the confirmed damage."""
@@ -186,11 +186,11 @@ class Repairer:
         damaged = self._logs.setdefault(error.key, _DamagedLog())
         is_news = error.start < error.end and damaged.damage_at(error.start) is None
         if is_news and not damaged.reading[0] == error.start < damaged.reading[1]:
-            damaged.suspect(error.start, error.end, is_urgent=True)  # a reader may wait
+            damaged.add_unchecked(error.start, error.end, is_urgent=True)  # a reader may wait
         # Lower ids are not segment files. An empty range means that the damaged offsets are unknown.
         if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage often spans blocks: check them all
             damaged.segments.setdefault(error.segment, False)
-        if damaged.suspects or not all(damaged.segments.values()):
+        if damaged.unchecked or not all(damaged.segments.values()):
             damaged.reported.set()
         self.tick(0)
 
@@ -222,7 +222,7 @@ class Repairer:
         """Wait a moment until damaged batches may be read again. Raises RECORDS_LOST, LEADER_NOT_AVAILABLE."""
         self.on_damage(error)
         damaged, until_ms = self._logs.get(error.key) or _DamagedLog(), monotonic_ms() + READER_WAIT_MS
-        while (damage := damaged.damage_at(error.start)) is not None or damaged.is_suspected(error.start):
+        while (damage := damaged.damage_at(error.start)) is not None or damaged.is_unchecked(error.start):
             if (damage is not None and damage.why_unrepaired) or monotonic_ms() >= until_ms:
                 partition, damage = self._replicas.find(error.key), damage or _damage(error)
                 text = f"partition {partition.name if partition else error.key}: {damage}"
@@ -277,20 +277,20 @@ class Repairer:
         return None if node is None or node.fenced else self._channel_to(node_id)
 
     async def _round(self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier) -> bool:
-        """Read all that is suspected or known, and try each damaged range once. Return whether any was repaired."""
+        """Read all unchecked and damaged ranges, and try each damaged one once. Return whether any was repaired."""
         before, repaired, tried = damaged.known, list[Damage](), set[int]()
         for each in before:
-            damaged.suspect(each.start, each.end)
-        while damaged.suspects or not all(damaged.segments.values()):
+            damaged.add_unchecked(each.start, each.end)
+        while damaged.unchecked or not all(damaged.segments.values()):
             async with self._steps:
-                if damaged.suspects:
+                if damaged.unchecked:
                     repaired += await self._step(partition, log, damaged, copier, tried)
                 else:
                     segment = next(each for each, is_done in damaged.segments.items() if not is_done)
                     damaged.segments[segment] = True
                     with contextlib.suppress(StorageError):
                         for start, end in await in_thread(Work.REPAIR, ranges_in, log, segment, key=log.key):
-                            damaged.suspect(start, end)
+                            damaged.add_unchecked(start, end)
             damaged.progress.set()
             damaged.progress = asyncio.Event()
         damaged.reported.clear()
@@ -306,19 +306,19 @@ class Repairer:
     async def _step(
         self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier, tried: set[int]
     ) -> list[Damage]:
-        """Read a portion of the next suspect, and repair the damage at its start. Return what was repaired."""
-        start = next(iter(damaged.suspects))
-        end = damaged.suspects.pop(start)
+        """Read a portion of the next unchecked range, and repair the damage at its start. Return what was repaired."""
+        start = next(iter(damaged.unchecked))
+        end = damaged.unchecked.pop(start)
         damaged.reading = (start, end)
         try:
             read_result = await in_thread(Work.REPAIR, read_range, log, start, end, key=log.key)
             if read_result.batches or (error := read_result.damage) is None:
                 reached = read_result.end or end
                 damaged.forget(start, reached)
-                damaged.suspect(reached, end)
+                damaged.add_unchecked(reached, end)
                 return []
             if error.start in tried:
-                damaged.suspect(error.end, end)
+                damaged.add_unchecked(error.end, end)
                 return []
             damaged.forget(start, error.start)
             damage = self._note(partition, damaged, error)
@@ -334,11 +334,11 @@ class Repairer:
                     why = f"their block goes on at offset {failure.start}, for which {why}"
                     damaged.know(damage._replace(end=failure.start, why_unrepaired=why))
                 tried.add(error.start)
-                damaged.suspect(error.end, end)
+                damaged.add_unchecked(error.end, end)
                 return []
             damaged.forget(error.start, reached)
             damaged.repaired = (damaged.repaired[0] if damaged.repaired else monotonic_ms(), damage)
-            damaged.suspect(reached, max(end, error.end, reached + 1))  # the next block too
+            damaged.add_unchecked(reached, max(end, error.end, reached + 1))  # the next block too
             return [damage._replace(end=reached)]
         finally:
             damaged.reading = (0, 0)

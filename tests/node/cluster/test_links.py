@@ -39,9 +39,9 @@ class Nodes:
         return Verdict(self.unfit.get(node, ""))
 
     def run(self, seconds):
-        """Return all that any node has suspected meanwhile."""
+        """Return all that any node has taken for impaired meanwhile."""
         running = [table for node, table in self.tables.items() if node not in self.stopped]
-        return {node for _ in self.ticks(seconds) for table in running for node in table.suspects(self.now_ms)}
+        return {node for _ in self.ticks(seconds) for table in running for node in table.impairments(self.now_ms)}
 
     def _probe(self, caller, callee):
         table, now_ms, pair = self.tables[caller], self.now_ms, (caller, callee)
@@ -65,8 +65,8 @@ class Nodes:
             self._due[pair] = self.now_ms + table.interval_ms + 2 * TICK_MS
             self._unanswered.pop(pair, None)
 
-    def suspects(self, node):
-        return self.tables[node].suspects(self.now_ms)
+    def impairments(self, node):
+        return self.tables[node].impairments(self.now_ms)
 
     def broken(self, node):
         return {link[:2] for link in self.tables[node].broken(self.now_ms)}
@@ -78,14 +78,14 @@ CUTS = [cut for count in (1, 2, 3) for cut in combinations(LINKS, count)]
 
 @pytest.mark.parametrize("phase_s", [0, 0.8, 1.4])
 @pytest.mark.parametrize("cut", CUTS, ids=str)
-def test_rule_69_all_agree_on_the_suspects_and_nobody_else_is_suspected_on_the_way(cut, phase_s):
+def test_rule_69_all_agree_on_the_impaired_nodes_and_nobody_else_is_blamed_on_the_way(cut, phase_s):
     nodes = Nodes()
     nodes.run(phase_s)
     nodes.dead = set(cut)
     ends = {node for link in cut for node in link}
     expected = {3} if len(ends) == 3 else ends
     assert nodes.run(14) == expected
-    assert [set(nodes.suspects(node)) for node in nodes.tables] == [expected] * 3
+    assert [set(nodes.impairments(node)) for node in nodes.tables] == [expected] * 3
     assert nodes.run(60) == expected
     assert all(nodes.broken(node) == set(cut) for node in nodes.tables)
     nodes.dead = set()
@@ -94,7 +94,7 @@ def test_rule_69_all_agree_on_the_suspects_and_nobody_else_is_suspected_on_the_w
     assert not any(map(nodes.broken, nodes.tables))
 
 
-def test_rule_69_a_node_that_complains_of_all_is_the_only_suspect():
+def test_rule_69_a_node_that_complains_of_all_is_the_only_impaired_one():
     nodes = Nodes(5)
     nodes.dead = {(5, other) for other in range(1, 5)}
     assert nodes.run(60) == {5}
@@ -104,7 +104,7 @@ def test_rule_69_if_all_have_broken_links_the_best_are_those_that_miss_only_the_
     nodes = Nodes(5)
     nodes.dead = {(2, 1), (4, 3), (5, 3)}
     assert nodes.run(30) == {1, 2, 3}
-    assert set(nodes.suspects(1)) == {1, 2, 3}
+    assert set(nodes.impairments(1)) == {1, 2, 3}
 
 
 @pytest.mark.parametrize("stopped_s", [2, 4, 7, 12, 40])
@@ -120,7 +120,7 @@ def test_rule_69_a_node_that_is_down_or_frozen_breaks_no_link(stopped_s):
     assert not nodes.run(20)
 
 
-def test_rule_69_a_node_that_is_down_makes_no_suspects_of_the_good_ones():
+def test_rule_69_a_node_that_is_down_does_not_impair_the_good_ones():
     nodes = Nodes(5)
     nodes.stopped, nodes.dead = {4}, {(other, 5) for other in range(1, 5)}
     assert nodes.run(60) == {5}
@@ -139,11 +139,11 @@ def test_a_node_that_cannot_work_is_worse_than_any_that_is_cut_off():
     nodes = Nodes()
     nodes.unfit = {2: "its disk hangs"}
     nodes.run(2.4)
-    assert nodes.suspects(1) == {2: UNFIT_WEIGHT}
+    assert nodes.impairments(1) == {2: UNFIT_WEIGHT}
     assert [node[:2] for node in nodes.tables[3].unfit(nodes.now_ms)] == [(2, "its disk hangs")]
     nodes.stopped = {2}
     nodes.run(11)
-    assert not nodes.suspects(1)
+    assert not nodes.impairments(1)
 
 
 def test_rule_71_one_node_alone_confirms_no_version():

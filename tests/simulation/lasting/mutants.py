@@ -135,11 +135,11 @@ HEALING = [
         (ControllerCore, "replace_former", lambda *_: []),
     ),
     _scripted(
-        "69 no suspects",
+        "69 nobody is impaired",
         "L1",
         "nobody asks who reaches whom",
         _into("firewall_drops", "controller", (0,)),
-        (LinkTable, "suspects", lambda *_: {}),
+        (LinkTable, "impairments", lambda *_: {}),
     ),
     Mutant(
         "69 small probes",
@@ -221,7 +221,7 @@ HEALING = [
         (handover, "successors", lambda *_: []),
     ),
     _scripted(
-        "70 suspects lead on",
+        "70 impaired nodes lead on",
         "L1-publish",
         "a leader stays that a serving node cannot call",
         _into("firewall_drops", "controller", (0,)),
@@ -281,7 +281,7 @@ MUTANTS = [
         "L1",
         "each write waits for a follower whose disk crawls",
         810106,
-        (LinkTable, "unfit_suspects", lambda _: []),
+        (LinkTable, "unfit_nodes", lambda _: []),
     ),
     _mutant(
         "always healthy",

@@ -3,7 +3,12 @@
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.election import FORGIVEN_DELAYS, NO_SUSPECTS, PendingElectionTracker, successions
+from penstock.node.cluster.controller.election import (
+    FORGIVEN_DELAYS,
+    NO_IMPAIRMENTS,
+    PendingElectionTracker,
+    successions,
+)
 from penstock.node.cluster.controller.handover import successors
 from penstock.node.cluster.links.table import SLOW_FOLLOWER_WEIGHT, SLOW_WEIGHT, UNFIT_WEIGHT
 from penstock.raft.metadata.isr import is_needed
@@ -21,9 +26,9 @@ class Cluster:
         self.tracker, self.now_ms = PendingElectionTracker(DELAY_MS, STALL_MS), 0
         self.wait()
 
-    def wait(self, suspects=NO_SUSPECTS):
+    def wait(self, impairments=NO_IMPAIRMENTS):
         """Hold the next election. Return after how long it came, and who won; None if none is due."""
-        self.tracker.update(self.world.image, self.now_ms, suspects)
+        self.tracker.update(self.world.image, self.now_ms, impairments)
         if (rest_ms := self.tracker.rest_ms(self.now_ms)) is None:
             assert not self.tracker.due(self.now_ms + 10**9)
             return None
@@ -31,11 +36,11 @@ class Cluster:
         self.now_ms += rest_ms
         result = self.world.do(elect_leaders=pb.ElectLeaders(elections=self.tracker.due(self.now_ms)))
         assert [change.refusal for change in result.changes] == [0]
-        self.tracker.update(self.world.image, self.now_ms, suspects)
+        self.tracker.update(self.world.image, self.now_ms, impairments)
         return rest_ms, self.world.partition().leader
 
 
-def test_rule_70_a_suspect_gives_way_at_once_and_stays_away():
+def test_rule_70_an_impaired_node_gives_way_at_once_and_stays_away():
     cluster = Cluster()
     assert cluster.wait({1: 0}) is None
     assert cluster.wait({1: 1, 2: 1}) == (0, 3)
@@ -45,7 +50,7 @@ def test_rule_70_a_suspect_gives_way_at_once_and_stays_away():
     assert cluster.wait() == (DELAY_MS, 1)
 
 
-def test_rule_70_a_suspect_that_has_lost_its_followers_gives_way_to_an_eligible_one():
+def test_rule_70_an_impaired_node_that_has_lost_its_followers_gives_way_to_an_eligible_one():
     cluster = Cluster()
     cluster.world.alter_isr([1, 2])
     cluster.world.alter_isr([1])
@@ -65,7 +70,7 @@ def test_rule_70_leaders_of_a_partition_that_stays_below_its_minimum_change_ever
     assert cluster.wait() == (STALL_MS, 3)
 
 
-def test_rule_70_who_has_started_since_it_was_in_sync_replaces_only_a_suspect():
+def test_rule_70_who_has_started_since_it_was_in_sync_replaces_only_an_impaired_leader():
     cluster = Cluster()
     cluster.world.alter_isr([1, 2])
     cluster.world.fence(2)
@@ -76,18 +81,18 @@ def test_rule_70_who_has_started_since_it_was_in_sync_replaces_only_a_suspect():
     assert cluster.wait({1: 1}) == (0, 2)
 
 
-def test_rule_70_a_suspect_gives_way_to_the_replica_that_has_run_longest():
+def test_rule_70_an_impaired_node_gives_way_to_the_replica_that_has_run_longest():
     cluster = Cluster()
     cluster.world.restart(2, "on a snapshot")
     assert cluster.wait({1: 1}) == (0, 3)
 
 
-def test_rule_27_a_restarted_leader_is_followed_by_the_best_replica_and_gets_nothing_back_from_a_suspect():
-    cluster, suspects = Cluster(), {2: 2, 3: 1}
-    cluster.world.do(elect_leaders=pb.ElectLeaders(elections=successions(cluster.world.image, 1, suspects)))
+def test_rule_27_a_restarted_leader_is_followed_by_the_best_replica_and_gets_nothing_back_from_an_impaired_one():
+    cluster, impairments = Cluster(), {2: 2, 3: 1}
+    cluster.world.do(elect_leaders=pb.ElectLeaders(elections=successions(cluster.world.image, 1, impairments)))
     cluster.world.restart(1, "on a snapshot")
     assert cluster.world.partition().leader == 3
-    assert cluster.wait(suspects) is None
+    assert cluster.wait(impairments) is None
     cluster.world.alter_isr([3])
     assert cluster.world.partition().elr == (2,)
 

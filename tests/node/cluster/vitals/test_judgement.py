@@ -62,7 +62,7 @@ def test_rule_117_a_node_is_unfit_if_its_work_waits_long_and_much_longer_than_th
     nodes.own = dict.fromkeys(nodes.tables, others_s) | {2: own_s}
     assert not nodes.run(8)
     nodes.run(10)
-    assert all(nodes.suspects(node) == ({2: SLOW_WEIGHT} if is_slow else {}) for node in nodes.tables)
+    assert all(nodes.impairments(node) == ({2: SLOW_WEIGHT} if is_slow else {}) for node in nodes.tables)
     assert nodes.run(20) == ({2} if is_slow else set())
     nodes.own = {}
     nodes.run(12)
@@ -77,7 +77,7 @@ def test_rule_117_work_that_hangs_makes_any_number_of_nodes_unfit(count, hung, s
     nodes.run(seconds - 5.7)
     assert nodes.why()[1] == f"a read of records has not ended for {seconds} s"
     nodes.run(10)
-    assert nodes.suspects(1) == dict.fromkeys(hung, UNFIT_WEIGHT)
+    assert nodes.impairments(1) == dict.fromkeys(hung, UNFIT_WEIGHT)
 
 
 def test_rule_117_a_checkpoint_makes_nobody_unfit_while_all_disks_are_slow():
@@ -114,9 +114,9 @@ def test_rule_117_a_read_counts_as_slow_before_it_counts_as_hung():
     nodes = Working()
     nodes.own, nodes.reading = {2: HANGS}, {2}
     nodes.run(10)
-    assert nodes.suspects(1) == {2: SLOW_WEIGHT}
+    assert nodes.impairments(1) == {2: SLOW_WEIGHT}
     nodes.run(18)
-    assert nodes.suspects(1) == {2: UNFIT_WEIGHT}
+    assert nodes.impairments(1) == {2: UNFIT_WEIGHT}
 
 
 @pytest.mark.parametrize("read_s", [2.0, 9.0])
@@ -165,7 +165,7 @@ def test_rule_117_a_leader_whose_records_wait_on_all_streams_is_the_only_unfit_n
     assert nodes.run(18) <= {2}  # one follower fares better, but not by much
     nodes.streams = dict.fromkeys(nodes.streams, 3.0)
     assert nodes.run(15) == {2}
-    assert nodes.suspects(1) == {2: SLOW_WEIGHT}
+    assert nodes.impairments(1) == {2: SLOW_WEIGHT}
     assert nodes.why()[2].startswith("records to broker 1 take 3.0 s, at 49 KB a second")
 
 
@@ -174,7 +174,7 @@ def test_rule_117_a_leader_that_waits_for_one_follower_is_not_blamed(leaders):
     nodes = Working()
     nodes.streams = {(leader, 3): 4.0 for leader in leaders} | {(1, 2): 0.8}
     assert nodes.run(15) == nodes.run(20) == {3}
-    assert nodes.suspects(1) == {3: SLOW_FOLLOWER_WEIGHT}
+    assert nodes.impairments(1) == {3: SLOW_FOLLOWER_WEIGHT}
 
 
 def test_rule_117_two_nodes_of_five_that_lose_packets_are_the_only_unfit_ones():
@@ -188,7 +188,7 @@ def test_rule_117_a_former_leader_stays_unfit_while_it_is_slow_as_a_follower():
     nodes.streams = around(2, 3.0)
     nodes.run(15)
     nodes.streams = {(1, 2): 3.0, (3, 2): 3.0}
-    assert all(nodes.suspects(1).keys() == {2} for _ in nodes.ticks(40))
+    assert all(nodes.impairments(1).keys() == {2} for _ in nodes.ticks(40))
 
 
 def test_rule_117_a_network_that_is_slow_everywhere_makes_nobody_unfit():

@@ -128,6 +128,6 @@ async def test_committed_records_are_not_lost_because_the_uncommitted_end_of_the
     error = DamagedBlockError(KEY, 0, 10, 1, "a wrong checksum")
     monkeypatch.setattr(repairer, "read_range", lambda *_: mock.Mock(batches=[], damage=error))
     copying = mock.Mock(repair=mock.AsyncMock(side_effect=NoCopyError(6, 10, {2: NO_COPY, 3: NO_COPY}, None)))
-    partition, damaged = mock.Mock(high_watermark=high_watermark), repairer._DamagedLog(suspects={0: 10})
+    partition, damaged = mock.Mock(high_watermark=high_watermark), repairer._DamagedLog(unchecked={0: 10})
     await repairer_of(partition)._step(partition, mock.Mock(key=KEY), damaged, copying, set())
     assert [(each.start, each.end, each.is_lost) for each in damaged.known] == expected
