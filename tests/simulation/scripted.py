@@ -11,18 +11,24 @@ thread, a process or a socket of its own reaches the cluster. docs/internals/sim
 
 import asyncio
 import contextlib
+import copy
 import functools
 import inspect
 import logging
+import os
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest import mock
 
 import grpc
 
+from penstock import _system
+from penstock.backup.locations.folder_store import FolderObjectStore
 from penstock.client.clock import SystemClock
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.node.settings.config import NodeLimits
 from tests.simulation.cluster import clocks, machine
+from tests.simulation.cluster.checks import Checks
 from tests.simulation.cluster.plan import Options
 from tests.simulation.cluster.process import LAG_S
 from tests.simulation.cluster.world import World
@@ -36,6 +42,8 @@ LIMITS = {"offsets_topic_partitions": 2, "queues_topic_partitions": 2, "transact
 """All other limits have the product's defaults."""
 PATIENCE_S = 3_600
 """The virtual time after which a test counts as hanging."""
+IDS_PER_CLUSTER = 10
+"""Hosts are named by the ids of their nodes, so the second cluster of a test begins with node 11."""
 LOG_TAIL_LINES = 40
 NODE_LOGGERS = ("penstock.node", "penstock.raft", "penstock.storage")
 
@@ -46,19 +54,36 @@ class _Machine(machine.Machine):
     platform = OutcomePlatform
 
     def __init__(self, world, node_id):
-        super().__init__(world, node_id, founding=node_id <= world.options.voters)
+        super().__init__(world, node_id, founding=node_id % IDS_PER_CLUSTER <= world.options.voters)
         self.clock_skew = world.time.skew_s[self.host] = -self.clock_offset
 
     def config(self):
-        return replace(super().config(), limits=self.world.limits)
+        return replace(super().config(), limits=self.world.limits, tier_location=self.world.tier_location)
 
 
 class _World(World):
     """Has no plan and no invariants: the test says what happens, and what must hold."""
 
     def __init__(self, nodes, limits):
-        self.limits = NodeLimits(**LIMITS | limits)
+        self.limits, self.tier_location = NodeLimits(**LIMITS | limits), ""
         super().__init__(0, (), options=Options(nodes=nodes, voters=min(nodes, 3), producers=0, consumers=0))
+        self._drop_invariants()
+
+    def beside(self, first_id, nodes, limits):
+        """Return a world with other machines, which shares this one's time, network and random numbers."""
+        other = copy.copy(self)
+        other.limits, other.tier_location = NodeLimits(**LIMITS | limits), ""
+        other.options = replace(self.options, nodes=nodes, voters=min(nodes, 3))
+        other.checks = Checks(other)
+        other._drop_invariants()
+        other.machines = {node_id: other._machine(node_id) for node_id in range(first_id, first_id + nodes)}
+        return other
+
+    @property
+    def voters(self):
+        return {one.node_id: one.peer_address for one in [*self.machines.values()][: self.options.voters]}
+
+    def _drop_invariants(self):
         for name, looks in vars(self.checks).items():
             if name.startswith("_on_"):
                 looks.clear()
@@ -76,12 +101,35 @@ class SimulatedCluster:
 
     def __init__(self, nodes, limits):
         self.world = _World(nodes, limits)
-        self.bootstrap = self.world.bootstrap
-        self.node_ids = tuple(self.world.machines)
         self.log = []
         """The lines that the nodes have logged. They do not reach `caplog`."""
+        self._worlds = [self.world]
         self._scheduler = self.world.scheduler
         self._rng = self._scheduler.rng("test")
+
+    @property
+    def bootstrap(self):
+        return self.world.bootstrap
+
+    @property
+    def node_ids(self):
+        return tuple(self.world.machines)
+
+    @property
+    def plan(self):
+        """Has the ids and the addresses of the nodes, as a `ClusterPlan` does."""
+        addresses = zip(self.node_ids, self.bootstrap.split(","), strict=True)
+        return SimpleNamespace(nodes=[SimpleNamespace(node_id=node_id, client=at) for node_id, at in addresses])
+
+    def another(self, nodes=1, tier_location="", **limits):
+        """Start a further cluster on the same network and clock. It has the same name, and a UUID of its own."""
+        other = copy.copy(self)
+        other.world = self.world.beside(IDS_PER_CLUSTER * len(self._worlds) + 1, nodes, limits)
+        other.world.tier_location = str(tier_location)
+        self._worlds.append(other.world)
+        other.start()
+        other.wait_serving()
+        return other
 
     # ---- nodes
 
@@ -158,20 +206,24 @@ class SimulatedCluster:
             stack.enter_context(clocks.in_place(self.world.time, self._scheduler))
             for owner, name, stand_in in self._stand_ins():
                 stack.enter_context(mock.patch.object(owner, name, stand_in))
-            stack.callback(self.world._close)
+            stack.callback(self._close)
             try:
                 self.start()
                 self.wait_serving()
                 yield self
-                for one in self.world.machines.values():
+                for one in (one for world in self._worlds for one in world.machines.values()):
                     if one.is_up:
                         _raise_unhandled(one.process.loop)
             except BaseException as error:
                 error.add_note("\n".join(["the last lines of the nodes' logs:", *self.log[-LOG_TAIL_LINES:]]))
                 raise
 
+    def _close(self):
+        for world in self._worlds:
+            world._close()
+
     def _stand_ins(self):
-        handle = logging.Logger.handle
+        handle, read_range = logging.Logger.handle, FolderObjectStore.read_range
 
         def handle_apart(logger, record):
             host = _running_host()
@@ -196,6 +248,9 @@ class SimulatedCluster:
             (grpc.aio, "insecure_channel", self._channel),
             (asyncio, "run", self.run),
             (logging.Logger, "handle", handle_apart),
+            # The files of a backup get the virtual time instead of a sync, and no read has a thread of its own.
+            (_system, "sync_file", lambda descriptor: os.utime(descriptor, (self.time(), self.time()))),
+            (FolderObjectStore, "read_range", lambda *given, **_: read_range(*given, retries=True)),
             # Other worlds turn some batches into Kafka's, and repeat calls of the controller.
             (machine, "take_from_kafka_too", lambda _: None),
             (machine, "has_late_calls", lambda _: False),

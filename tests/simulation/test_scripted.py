@@ -42,6 +42,19 @@ async def test_another_node_takes_over(cluster, fault):
     cluster.wait_serving()
 
 
+@simulated(nodes=1)
+async def test_a_backup_is_restored_into_another_cluster_and_its_files_have_the_virtual_time(cluster, capsys, tmp_path):
+    other = cluster.another(3)
+    Commands(capsys, cluster.bootstrap).run("topic", "create", "orders")
+    await send_and_read(cluster, b"1")
+    Commands(capsys, cluster.bootstrap).run("backup", "create", tmp_path)
+    (manifest,) = tmp_path.glob("backups/*.json")
+    assert manifest.stat().st_mtime == pytest.approx(cluster.time(), abs=1)
+    cluster.kill(1)
+    Commands(capsys, other.bootstrap).run("backup", "restore", tmp_path)
+    assert ((await send_and_read(other, b"2")).offset, other.node_ids) == (1, (11, 12, 13))
+
+
 def test_each_run_is_the_same():
     ends = []
 
