@@ -164,7 +164,7 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
         with environment.reading(), environment.begin() as txn:
             rows = ChecksummedRows(txn, environment.db)
             batches = LogBatchReader(rows, environment, move.row)
-            for block in blocks_in(rows, move.row.data, move.source):
+            for block in blocks_in(rows, move.row.data_id, move.source):
                 replaced.append(block)
                 for each in batches.rows_of(block, move.row.state.first_offset, block.end):
                     batch_rows.append(each)
@@ -172,7 +172,7 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
                 if size >= MOVE_BYTES:
                     break
     except SegmentGoneError as error:
-        snapshots.check_gone(move.row.data, error)
+        snapshots.check_gone(move.row.data_id, error)
         raise
     return replaced, batch_rows
 
@@ -477,10 +477,10 @@ class Checkpointer:
     def _target(self, row: layout.LogRow, source: int) -> ActiveSegment:
         """Take the log's open segment out of `_targets`, or begin a new one. `_tidy` puts it back after the commit."""
         limit = segment_limit(row)
-        if source != INLINE and self._targets.get((row.data, False), (None,))[0] == source:
-            del self._targets[row.data, False]
-        target = self._targets.pop((row.data, source != INLINE), None)
-        is_named = target is not None and (row.data, target.segment) in self._store.segments.rows
+        if source != INLINE and self._targets.get((row.data_id, False), (None,))[0] == source:
+            del self._targets[row.data_id, False]
+        target = self._targets.pop((row.data_id, source != INLINE), None)
+        is_named = target is not None and (row.data_id, target.segment) in self._store.segments.rows
         if target is not None and is_named and target.file_bytes < limit and target.segment != source:
             return target
         self._next_segment += 1
@@ -503,7 +503,7 @@ class Checkpointer:
                 self._shortage = moved.shortage or self._shortage
                 if moved.damage is not None:
                     row = self._store.row(move.local) or move.row
-                    self._damaged[move.row.data, moved.damage.segment] = (move.row.cuts, row.state.first_offset)
+                    self._damaged[move.row.data_id, moved.damage.segment] = (move.row.cuts, row.state.first_offset)
                     self._store.environment.report_damage(moved.damage)
             with StateStoreTransaction(self._store) as state:
                 valid = [(each, moved) for each, moved in results if self._is_valid(state, each, moved)]
@@ -521,7 +521,7 @@ class Checkpointer:
         self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult
     ) -> bool:
         """Whether a move's log, memtable, target segment and source blocks are still those that it began with."""
-        store, move, data = self._store, running.move, running.move.row.data
+        store, move, data = self._store, running.move, running.move.row.data_id
         if data not in store.locals or (
             move.memtable is not None and store.memtables.get(data) is not running.memtable
         ):
@@ -533,7 +533,7 @@ class Checkpointer:
         return all(body == pack_block(block) for body, block in zip(index_rows, moved.replaced, strict=True))
 
     def _apply(self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult) -> None:
-        move, data = running.move, running.move.row.data
+        move, data = running.move, running.move.row.data_id
         for block in moved.replaced:
             state.blocks.remove(data, block)
         if moved.replaced and (last := moved.replaced[-1]).segment >= FIRST_SEGMENT:
@@ -561,9 +561,9 @@ class Checkpointer:
         for move, moved in committed:
             target = moved.target or move.target
             if target is not None and target.file_bytes and not moved.is_refused:
-                self._targets[move.row.data, move.source not in (None, INLINE)] = target
+                self._targets[move.row.data_id, move.source not in (None, INLINE)] = target
         for move, *_ in running:
-            data, target = move.row.data, move.target
+            data, target = move.row.data_id, move.target
             if target is not None and not target.file_bytes and (data, target.segment) not in store.segments.rows:
                 store.segments.unnamed.append((data, target.segment))
             memtable = store.memtables.get(data)

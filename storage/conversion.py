@@ -235,7 +235,7 @@ class _BatchConversion:
             self._make_room(pages, left)
             self._begin_portion()
             for row, ranges in left:
-                self._convert_log(row, (each for span in ranges for each in intact_batches(pages, row.data, *span)))
+                self._convert_log(row, (each for span in ranges for each in intact_batches(pages, row.data_id, *span)))
             self._commit()
             left = self._ranges_left()
         self._forget_trimmed()
@@ -248,10 +248,10 @@ class _BatchConversion:
             rows = ChecksummedRows(txn, self._environment.db)
             self._table.update(read_segment_rows(rows))
             for row in _logs(rows):
-                first, blocks = row.state.first_offset, blocks_in(rows, row.data, UNREADABLE)
+                first, blocks = row.state.first_offset, blocks_in(rows, row.data_id, UNREADABLE)
                 if ranges := [(max(first, block.base), block.end) for block in blocks if first < block.end]:
                     left.append((row, ranges))
-                    old = self._table.rows[row.data, UNREADABLE]
+                    old = self._table.rows[row.data_id, UNREADABLE]
                     self._total_bytes += old.file_bytes * sum(end - start for start, end in ranges) // old.written
         return left
 
@@ -283,7 +283,9 @@ class _BatchConversion:
         """Give back what is not needed of the file. If that is impossible, all its batches must fit beside it."""
         path, needed = self._environment.path, self._needed_without_holes()
         if (why := why_no_holes(self._file)) is None:
-            named = ((offset_key(row.data, a), offset_key(row.data, b)) for row, ranges in left for a, b in ranges)
+            named = (
+                (offset_key(row.data_id, a), offset_key(row.data_id, b)) for row, ranges in left for a, b in ranges
+            )
             self._space = OldStoreSpace(pages, named)
             self._space.release_unnamed()
         elif free_bytes(path) < needed:
@@ -297,12 +299,12 @@ class _BatchConversion:
         limit = segment_limit(row)
         while blocks := encode(self._take(batches, limit)):
             if 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
-                self._portion.append((row.data, blocks, None))
+                self._portion.append((row.data_id, blocks, None))
             else:
                 if segment is None or segment.file_bytes >= limit:
                     segment, self._next_segment = ActiveSegment(self._next_segment), self._next_segment + 1
                 blocks, segment = append_blocks(blocks, segment, self._environment.segments, is_cached=False)
-                self._portion.append((row.data, blocks, segment))
+                self._portion.append((row.data_id, blocks, segment))
             if self._portion_left <= 0:
                 self._commit()
 
@@ -357,9 +359,9 @@ class _BatchConversion:
             rows = ChecksummedRows(txn, self._environment.db)
             index = BlockIndexWriter(rows, self._table.rows)
             for row in _logs(rows):
-                for block in list(blocks_in(rows, row.data, UNREADABLE)):
+                for block in list(blocks_in(rows, row.data_id, UNREADABLE)):
                     if block.base < row.state.first_offset:
-                        index.cut_unreadable(row.data, block, block.base, row.state.first_offset)
+                        index.cut_unreadable(row.data_id, block, block.base, row.state.first_offset)
             index.flush()
         self._environment.after_commit()
 

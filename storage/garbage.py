@@ -64,7 +64,7 @@ class GarbageSweep:
 
     def _delete_below(self, row: LogRow, below: int) -> bool:
         """Delete the blocks and aborted transactions below the first batch. Return whether nothing is left."""
-        rows, data = self._state.rows, row.data
+        rows, data = self._state.rows, row.data_id
         blocks = takewhile(lambda block: block.base < below, scan_blocks(rows, data, 0))
         for block in list(islice(blocks, self._left)):
             self._delete_block(row, block, below)
@@ -77,7 +77,7 @@ class GarbageSweep:
         return self._left > 0
 
     def _delete_block(self, row: LogRow, block: BlockIndexEntry, below: int) -> None:
-        state, data = self._state, row.data
+        state, data = self._state, row.data_id
         if block.end <= below:
             state.blocks.remove(data, block)
         elif block.segment == UNREADABLE:

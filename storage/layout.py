@@ -59,7 +59,7 @@ REPAIR = (
     "FILE` and start the node; it keeps its vote, and copies its data from its peers"
 )
 
-LOCAL = struct.Struct(">I")
+LOCAL = struct.Struct(">I")  # a local id or a data id
 OFFSET_KEY = struct.Struct(">IQ")
 EPOCH_KEY = struct.Struct(">Ii")
 EXPIRY_KEY = struct.Struct(">QIQ")
@@ -103,15 +103,15 @@ class LogRow(NamedTuple):
     """A row of `partitions`: the stored state of one log."""
 
     key: PartitionKey
-    data: int  # data id
+    data_id: int
+    """The prefix of the keys of the log's data. A reset replaces it."""
     state: LogState
-    end_position: int  # bytes of all batches that were appended under this data id, less those that were truncated
-    rewritten_end: int = (
-        0  # from here on positions are exact and each offset has a record; compaction wrote the part below
-    )
-    cuts: int = (
-        0  # how often records below the high watermark were cut off; tells a compaction that the log has changed
-    )
+    end_position: int
+    """The bytes of all batches that were appended under this data id, less those that were truncated."""
+    rewritten_end: int = 0
+    """From this offset on, positions are exact and each offset has a record. Compaction wrote the part below."""
+    cuts: int = 0
+    """How often committed records were truncated or repaired. It tells a compaction that the log has changed."""
     open: Mapping[int, OpenTransaction] = _NONE_OPEN
     """Transactions without a marker, by producer id. Replaced, never changed."""
 
@@ -145,6 +145,9 @@ class BatchHead(NamedTuple):
         latest = self.header.max_timestamp_ms
         return self.append_time_ms if self.timestamp_type == APPEND_TIME or latest == NO_TIMESTAMP else latest
 
+
+type BatchHeads = list[tuple[int, BatchHead]]
+"""Consecutive batches, each as its base offset and its head."""
 
 NO_TIME = -1
 NO_MAXIMUM = -(2**63)
@@ -285,7 +288,7 @@ def _damaged_batch(key: bytes) -> DamagedStoreError:
 def pack_log(row: LogRow, group: int) -> bytes:
     """Return the content of a row of `partitions`. It includes the journal's groups up to the number `group`."""
     # `row[3:6]` is end_position, rewritten_end and cuts.
-    fixed = U64.pack(group) + _LOG.pack(*row.key, row.data, *row.state, *row[3:6])
+    fixed = U64.pack(group) + _LOG.pack(*row.key, row.data_id, *row.state, *row[3:6])
     return fixed + b"".join([_OPEN.pack(*transaction) for transaction in row.open.values()]) if row.open else fixed
 
 

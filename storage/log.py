@@ -213,7 +213,7 @@ class Log:
                 bytes_left -= len(batch.payload)
                 if bytes_left <= 0:
                     break
-            return LogChunk((row.data, row.cuts), row.state, batch_rows)
+            return LogChunk((row.data_id, row.cuts), row.state, batch_rows)
 
     @_repeated
     def stable_offset(self) -> int:
@@ -387,7 +387,7 @@ class Log:
             with self._snapshots.of(self.local) as snapshot:
                 if snapshot is None:
                     raise dropped(self.key)
-                data = snapshot.data
+                data = snapshot.data_id
                 yield snapshot
         except SegmentGoneError as error:
             self._snapshots.check_gone(data, error)
@@ -399,7 +399,7 @@ class Log:
         Each row names the epoch before it, and the log's row the last one, so that a gap is noticed.
         """
         state, memtable = snapshot.state, snapshot.memtable
-        stored = snapshot.rows.scan("epochs", LOCAL.pack(snapshot.data))
+        stored = snapshot.rows.scan("epochs", LOCAL.pack(snapshot.data_id))
         chain = [(EPOCH_KEY.unpack(key)[1], *unpack_epoch(unseal(key, row))) for key, row in stored]
         chain += [epoch for epoch in (memtable.epochs if memtable else ()) if epoch[1] < state.log_end_offset]
         epochs: list[EpochStart] = []
@@ -460,7 +460,7 @@ def _producers(
 ) -> tuple[list[tuple[int, ProducerState]], int | None]:
     """Return up to `limit` producers of a log from an id on, by rising id, and the id with which the rest begins."""
     wanted = None if limit is None else limit + 1
-    stored = islice(scan_producers(snapshot.rows, snapshot.data, first_id), wanted)
+    stored = islice(scan_producers(snapshot.rows, snapshot.data_id, first_id), wanted)
     states: dict[int, ProducerState | None] = dict(stored)
     last_id = max(states) if len(states) == wanted else math.inf
     pending = snapshot.memtable.producers if snapshot.memtable else {}

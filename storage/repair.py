@@ -82,7 +82,7 @@ def read_range(log: Log, start: int, end: int, max_bytes: int = RANGE_BYTES) -> 
 def ranges_in(log: Log, segment: int) -> list[tuple[int, int]]:
     """Return the ranges of offsets that a log has in a segment, or in INLINE or UNREADABLE."""
     ranges: list[tuple[int, int]] = []
-    for block in log.look(lambda snapshot: list(blocks_in(snapshot.rows, snapshot.data, segment))):
+    for block in log.look(lambda snapshot: list(blocks_in(snapshot.rows, snapshot.data_id, segment))):
         start = ranges.pop()[0] if ranges and ranges[-1][1] == block.base else block.base
         ranges.append((start, block.end))
     return ranges
@@ -104,7 +104,7 @@ def is_of_epochs(batch: LogBatch, epochs: Sequence[EpochStart]) -> bool:
 
 
 def _content(row: LogRow) -> tuple[int, int, int]:
-    return row.data, row.cuts, row.state.tombstones_below
+    return row.data_id, row.cuts, row.state.tombstones_below
 
 
 # ---- replacing
@@ -114,7 +114,7 @@ def _content(row: LogRow) -> tuple[int, int, int]:
 
 def replace_batches(stored: StateStoreTransaction, row: LogRow, write: Repair) -> LogRow:
     """Apply a repair to a log whose memtable is flushed. Raises StaleCompactionError before any change."""
-    state, data, batches = row.state, row.data, stored.batches(row)
+    state, data, batches = row.state, row.data_id, stored.batches(row)
     _check(stored.rows, batches, row, write)
     size, count = _sums_after(batches, row, write)
     _list_aborts(stored.rows, batches, row, write)
@@ -140,7 +140,7 @@ def _check(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, write: R
     state, offset = row.state, write.start
     epochs = [
         EpochStart(layout.EPOCH_KEY.unpack(key)[1], layout.unpack_epoch(layout.unseal(key, body))[0])
-        for key, body in rows.scan("epochs", layout.LOCAL.pack(row.data))
+        for key, body in rows.scan("epochs", layout.LOCAL.pack(row.data_id))
     ]
     fits = write.content == _content(row) and state.first_offset <= offset and write.end <= state.log_end_offset
     for batch, _, _ in write.batches:
@@ -181,15 +181,15 @@ def _sums_after(batches: LogBatchReader, row: LogRow, write: Repair) -> tuple[in
 
 def _list_aborts(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, write: Repair) -> None:
     """Record the aborts whose markers are added. Forget those whose markers are removed, unless batches remain."""
-    stored_aborts = {entry[:2]: entry[2] for entry in aborts_in(rows, row.data, write.start, write.end)}
+    stored_aborts = {entry[:2]: entry[2] for entry in aborts_in(rows, row.data_id, write.start, write.end)}
     for batch, undo, _ in write.batches:
         abort = (batch.header.producer_id, batch.base_offset)
         if is_marker_of_abort(batch.header) and stored_aborts.pop(abort, None) is None:
-            put_aborted(rows, row.data, *abort, layout.unpack_marker_undo(undo)[1] if undo else batch.base_offset)
+            put_aborted(rows, row.data_id, *abort, layout.unpack_marker_undo(undo)[1] if undo else batch.base_offset)
     for (producer_id, marker), first in stored_aborts.items():
         before = (head.header for _, head in batches.heads(max(first, row.state.first_offset), write.start))
         new = (each.batch.header for each in write.batches if first <= each.batch.base_offset < marker)
         with suppress(DamagedBlockError, SegmentGoneError):  # a superfluous row does no harm
             data = (header for header in chain(new, before) if header.transactional and not header.control)
             if not any(header.producer_id == producer_id for header in data):
-                forget_aborted(rows, row.data, producer_id, marker)
+                forget_aborted(rows, row.data_id, producer_id, marker)

@@ -145,7 +145,7 @@ class LogBatchReader:
         block = self._block_holding(start)
         yield block
         while block.end < end:
-            key = layout.offset_key(self._row.data, block.end)
+            key = layout.offset_key(self._row.data_id, block.end)
             body = self._rows.get("blocks", key)
             if body is None:
                 raise self._missing(block.end)
@@ -162,7 +162,7 @@ class LogBatchReader:
             yield from decoded.rows(start, end) if checked else decoded.unchecked_rows(start, end)
 
     def _block_holding(self, offset: int) -> BlockIndexEntry:
-        block = block_before(self._rows, self._row.data, offset + 1)
+        block = block_before(self._rows, self._row.data_id, offset + 1)
         if block is None or block.end <= offset:
             raise self._missing(offset)
         return block
@@ -172,7 +172,7 @@ class LogBatchReader:
             yield from self._decoded(block, length, payloads=False).heads(start, end)
 
     def _decoded(self, block: BlockIndexEntry, length: int, *, payloads: bool) -> DecodedBlock:
-        data = self._row.data
+        data = self._row.data_id
         if block.segment == INLINE:
             return DecodedBlock(data, block, *read_inline(self._rows, data, block, payloads=payloads))
         if block.segment == UNREADABLE:
@@ -185,7 +185,7 @@ class LogBatchReader:
         """Wrap the reading of a block, so that damage is blamed on its batches only. Yield its segment's length."""
         length = 0
         if block.segment != INLINE:
-            segment = read_segment_row(self._rows, self._row.data, block.segment)
+            segment = read_segment_row(self._rows, self._row.data_id, block.segment)
             if segment is None:
                 raise layout.damaged(f"the row of segment {block.segment} is missing")
             length = segment.file_bytes
@@ -206,7 +206,7 @@ class LogBatchReader:
     def _pending_rows(self, start: int, end: int) -> Iterator[BatchRow]:
         start, end, pending = max(start, self.stored_end), min(end, self._end), self._pending
         if start < end:
-            keys = (layout.offset_key(self._row.data, offset) for offset in (start, end - 1))
+            keys = (layout.offset_key(self._row.data_id, offset) for offset in (start, end - 1))
             first, beyond = (bisect_right(pending, key, key=itemgetter(0)) for key in keys)
             yield from map(pending.__getitem__, range(first - 1, beyond))
 
@@ -259,9 +259,9 @@ class LogSnapshot(NamedTuple):
     batches: LogBatchReader
 
     @property
-    def data(self) -> int:
+    def data_id(self) -> int:
         """The data id."""
-        return self.row.data
+        return self.row.data_id
 
     @property
     def state(self) -> LogState:
@@ -272,12 +272,12 @@ class LogSnapshot(NamedTuple):
         """Return what the log knows about a producer. Raises DamagedStoreError."""
         if self.memtable is not None and producer_id in self.memtable.producers:
             return self.memtable.producers[producer_id]
-        return read_producer(self.rows, self.data, producer_id)
+        return read_producer(self.rows, self.data_id, producer_id)
 
     def is_aborted(self, producer_id: int, base_offset: int) -> bool:
         """Whether the transaction of a transactional batch was aborted. Raises DamagedStoreError."""
         is_stored = base_offset < self.batches.stored_end
-        if is_stored and (stored := is_aborted(self.rows, self.data, producer_id, base_offset)) is not None:
+        if is_stored and (stored := is_aborted(self.rows, self.data_id, producer_id, base_offset)) is not None:
             return stored
         aborts = () if self.memtable is None else self.memtable.aborts.get(producer_id, ())
         end = self.state.log_end_offset
@@ -357,7 +357,7 @@ class LiveLogSnapshotSource(LogSnapshotSource):
         while True:
             publications = self._publications
             row = self.rows.get(local)
-            memtable = None if row is None else self.memtables.get(row.data)
+            memtable = None if row is None else self.memtables.get(row.data_id)
             txn = self.environment.begin()
             unpublished = self._unpublished
             # Row and transaction match if the transaction does not show the commit under way, and none ended meanwhile.

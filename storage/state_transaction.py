@@ -106,7 +106,7 @@ class StateStoreTransaction:
 
     def put_memtable(self, row: LogRow, memtable: Memtable, blocks: list[EncodedBlock] | None = None) -> None:
         """Store a memtable, after which the log's row is `row`. `blocks`: its batches; by default they go inline."""
-        rows, data = self.rows, row.data
+        rows, data = self.rows, row.data_id
         self.blocks.insert(data, encode(untrimmed(memtable.rows, row)) if blocks is None else blocks)
         for epoch, start_offset, previous_epoch in memtable.epochs:
             rows.put("epochs", layout.EPOCH_KEY.pack(data, epoch), layout.pack_epoch(start_offset, previous_epoch))
@@ -130,9 +130,9 @@ class StateStoreTransaction:
         """Store a log's row in place of `stored`. It includes the journal up to the number `group`."""
         self.rows.put("partitions", layout.LOCAL.pack(local), layout.pack_log(row, group))
         first = row.state.first_offset
-        if first > (stored.state.first_offset if stored is not None and stored.data == row.data else 0):
-            self.put_garbage(row.data, first)
-            self._forget_epochs(row.data, first)
+        if first > (stored.state.first_offset if stored is not None and stored.data_id == row.data_id else 0):
+            self.put_garbage(row.data_id, first)
+            self._forget_epochs(row.data_id, first)
 
     def _forget_epochs(self, data: int, start: int) -> None:
         """Drop the epochs that ended before the last record below the start."""
@@ -155,7 +155,7 @@ class StateStoreTransaction:
 
         The new ones go inline, and so does the rest of a block that is replaced in part. That is done once for a block.
         """
-        data = row.data
+        data = row.data_id
         touched: dict[BlockIndexEntry, list[int]] = {}  # with the bounds of the ranges in each
         for start, end in ranges:
             for block in list(self.batches(row).blocks(start, end)):
@@ -217,5 +217,5 @@ class fatal_on_error:  # noqa: N801  used like a function
 
 def untrimmed(rows: list[BatchRow], row: LogRow) -> list[BatchRow]:
     """Return those of a memtable's rows that are not below the log's first batch."""
-    first = layout.offset_key(row.data, row.state.first_offset)
+    first = layout.offset_key(row.data_id, row.state.first_offset)
     return rows if not rows or rows[0][0] >= first else [each for each in rows if each[0] >= first]

@@ -138,8 +138,8 @@ class InMemoryStoreState:
         """Like `replace`, for logs that may be new or reset."""
         for local, row in rows.items():
             if local in self._rows:
-                del self.locals[self._rows[local].data]
-            self.locals[row.data] = local
+                del self.locals[self._rows[local].data_id]
+            self.locals[row.data_id] = local
         self.replace(rows)
 
     def apply(
@@ -174,12 +174,12 @@ class InMemoryStoreState:
     def note_growth(self, memtable: Memtable) -> None:
         """Note that a memtable has grown. If it is large now, it is listed for a checkpoint."""
         if memtable.size + ROW_WEIGHT * len(memtable.rows) >= LARGE_BYTES:
-            self.large[memtable.stored.data] = None
+            self.large[memtable.stored.data_id] = None
 
     def remove(self, log: Log) -> None:
         """Remove a log that was deleted."""
         if (row := self._rows.pop(log.local, None)) is not None:
-            del self.locals[row.data]
+            del self.locals[row.data_id]
         if self._logs.get(log.key) is log:
             del self._logs[log.key]
 

@@ -134,7 +134,7 @@ class StagedReplicaSeed(NamedTuple):
 
     seed_id: Hashable
     portions: int
-    data: int
+    data_id: int
 
 
 StagedSeeds = Mapping[int, StagedReplicaSeed]

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar
 
 from penstock.protocol.tuples import new
-from penstock.storage import changes, layout, repair
-from penstock.storage.changes import rewrite
+from penstock.storage import layout, repair
+from penstock.storage.changes import appending, offsets, rewriting, seeds, truncation
 from penstock.storage.errors import (
     AppendFailedError,
     DamagedBlockError,
@@ -147,10 +147,10 @@ class WriteGroup:
         for local, row in rows.items():
             self._to_state_store(local)
             state.put_log(local, row, self._stored[local], store.journal.last)
-        data_ids = {row.data for row in rows.values()}
-        for (data, producer_id), producer in self._producers.changed.items():
-            if data in data_ids:
-                state.put_producer(data, producer_id, producer)
+        data_ids = {row.data_id for row in rows.values()}
+        for (data_id, producer_id), producer in self._producers.changed.items():
+            if data_id in data_ids:
+                state.put_producer(data_id, producer_id, producer)
         if self._next_id != store.next_id:
             state.rows.put("store", b"next_id", layout.LOCAL.pack(self._next_id))
         if self._starts is not None:
@@ -176,14 +176,14 @@ class WriteGroup:
             rows = {local: row for local, row in rows.items() if local not in self._stored}
         journaled: dict[int, Memtable] = {}
         for local, row in rows.items():
-            memtable = memtables.get(row.data)
+            memtable = memtables.get(row.data_id)
             if memtable is None:
-                memtable = memtables[row.data] = Memtable(local, committed_rows[local], group)
-            journaled[row.data] = memtable
+                memtable = memtables[row.data_id] = Memtable(local, committed_rows[local], group)
+            journaled[row.data_id] = memtable
             added = self._added.get(local)
             if added is not None and (added.new_producers or added.epochs or added.aborts):
                 memtable.extend(added)
-                store.show_producer_counts([row.data])
+                store.show_producer_counts([row.data_id])
             if local in batches:
                 size = row.end_position - committed_rows[local].end_position
                 memtable.rows += batches[local]
@@ -193,10 +193,10 @@ class WriteGroup:
                 store.appended += size + ROW_WEIGHT * len(batches[local])
                 store.note_growth(memtable)
         for local in self._trimmed & rows.keys():
-            store.trimmed[rows[local].data] = None
-        for (data, producer_id), producer in self._producers.changed.items():
-            if data in journaled:
-                journaled[data].producers[producer_id] = producer
+            store.trimmed[rows[local].data_id] = None
+        for (data_id, producer_id), producer in self._producers.changed.items():
+            if data_id in journaled:
+                journaled[data_id].producers[producer_id] = producer
                 if producer is not None and producer.timestamp_ms < store.oldest_pending_ms:
                     store.oldest_pending_ms = producer.timestamp_ms
         store.replace(rows)
@@ -231,38 +231,38 @@ class WriteGroup:
         self._next_id += 1
         return self._next_id - 1
 
-    def _published(self, local: int, data: int) -> Memtable | None:
+    def _published(self, local: int, data_id: int) -> Memtable | None:
         """Return a log's memtable, unless it is in the state store's transaction."""
-        return None if local in self._stored else self._store.memtables.get(data)
+        return None if local in self._stored else self._store.memtables.get(data_id)
 
     def _to_state_store(self, local: int, *, discard: bool = False) -> None:
         """Commit this log through the state store, not the journal. Its memtable is flushed there, unless `discard`."""
         row = self._logs[local] = self._logs.get(local) or self._former[local]
-        published = self._published(local, row.data)
+        published = self._published(local, row.data_id)
         added = self._added.pop(local, None) or Memtable(local, row)
         added.rows = self._batches.pop(local, [])
         for memtable in () if discard else (published, added):
             if memtable is not None:
                 self._state.put_memtable(row, memtable)
         self._stored.setdefault(local, self._former.get(local) if published is None else published.stored)
-        self._state.memtables[row.data] = None
+        self._state.memtables[row.data_id] = None
 
     def _give_up_data(self, log: Log) -> None:
         self._to_state_store(log.local, discard=True)
-        self._state.put_garbage(self._logs[log.local].data, GARBAGE_ALL)
-        self._staged = changes.discard_seed(self._state, self._staged, log.local)
+        self._state.put_garbage(self._logs[log.local].data_id, GARBAGE_ALL)
+        self._staged = seeds.discard_seed(self._state, self._staged, log.local)
 
     # ---- changes to a log that go to the journal
 
     def _append(self, write: Append) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
-        changes.check_append(write, row.state)
+        appending.check_append(write, row.state)
         if self._refused is not None and not (self._reserve and self._reserve.take(write)):
             raise self._refused
         log, local = write.log, write.log.local
         if (added := self._added.get(local)) is None:
             added = self._added[local] = Memtable(local, row)
-        self._logs[local], batches = changes.append_batches(added, self._producers, row, write.batches)
+        self._logs[local], batches = appending.append_batches(added, self._producers, row, write.batches)
         self._batches.setdefault(local, []).extend(batches)
         self._records.append((local, RECORD.pack(APPEND, local, write.leader_epoch, len(batches)), batches))
         return log
@@ -276,7 +276,7 @@ class WriteGroup:
     def _move_start(self, write: MoveStart) -> Log:
         row = self._acting_row(write.log, write.leader_epoch)
         local, first = write.log.local, row.state.first_offset
-        published = self._published(local, row.data)
+        published = self._published(local, row.data_id)
         pending = (published.rows if published else []) + self._batches.get(local, [])
         row = self._started_at(self._state.batches(row, pending), row, write.log_start_offset)
         if row.state.first_offset > first:
@@ -289,7 +289,7 @@ class WriteGroup:
         The write must not fail for that: recovery replays it, and the damage may have come meanwhile.
         """
         try:
-            return changes.move_start(batches, row, start)
+            return offsets.move_start(batches, row, start)
         except (DamagedBlockError, SegmentGoneError) as error:
             self._store.environment.report_damage(damage_of(error) if isinstance(error, SegmentGoneError) else error)
         start, state = min(start, row.state.log_end_offset), row.state
@@ -298,7 +298,7 @@ class WriteGroup:
         )
 
     def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
-        row = changes.checkpoint(self._row(write.log), write.high_watermark)
+        row = offsets.raise_high_watermark(self._row(write.log), write.high_watermark)
         return self._change_row(write.log, row, HIGH_WATERMARK, 0, row.state.high_watermark)
 
     def _act_in(self, write: ActIn) -> Log:
@@ -310,34 +310,34 @@ class WriteGroup:
     def _truncate(self, write: Truncate) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
         self._to_state_store(write.log.local)
-        self._logs[write.log.local] = changes.truncate(self._state, self._producers, row, write.end_offset)
+        self._logs[write.log.local] = truncation.truncate(self._state, self._producers, row, write.end_offset)
         return write.log
 
     def _reset(self, write: ResetLog) -> Log:
         row = self._continuing_row(write.log, write.leader_epoch)
-        changes.check_seed(write)
-        changes.check_staged(self._staged.get(write.log.local), write)
+        seeds.check_seed(write)
+        seeds.check_staged(self._staged.get(write.log.local), write)
         if write.portions:
-            self._staged, data = changes.adopt_seed(self._state, self._staged, write.log.local)
+            self._staged, data_id = seeds.adopt_seed(self._state, self._staged, write.log.local)
         else:
-            data = self._new_id()
+            data_id = self._new_id()
         self._give_up_data(write.log)
-        self._logs[write.log.local] = changes.reset(self._state.rows, self._producers, row, data, write.seed)
+        self._logs[write.log.local] = seeds.reset(self._state.rows, self._producers, row, data_id, write.seed)
         return write.log
 
     def _stage_seed(self, write: StageSeed) -> Log:
         self._row(write.log)
-        self._staged = changes.stage_seed(self._state, self._staged, write, self._new_id)
+        self._staged = seeds.stage_seed(self._state, self._staged, write, self._new_id)
         return write.log
 
     def _discard_seed(self, write: DiscardSeed) -> Log:
-        self._staged = changes.discard_seed(self._state, self._staged, write.log.local)
+        self._staged = seeds.discard_seed(self._state, self._staged, write.log.local)
         return write.log
 
     def _compact(self, write: Compact) -> Log:
         row = self._row(write.log)
         self._to_state_store(write.log.local)
-        self._logs[write.log.local] = rewrite(self._state, row, write)
+        self._logs[write.log.local] = rewriting.rewrite(self._state, row, write)
         return write.log
 
     def _repair(self, write: Repair) -> Log:
@@ -350,7 +350,7 @@ class WriteGroup:
         return write.log
 
     def _flush(self, write: Flush) -> Log:
-        if self._row(write.log).data in self._store.memtables or write.log.local in self._logs:
+        if self._row(write.log).data_id in self._store.memtables or write.log.local in self._logs:
             self._to_state_store(write.log.local)
         return write.log
 
@@ -387,25 +387,25 @@ class WriteGroup:
         self._expiring_ms, self._expiring_after = (before_ms, keys[-1]) if len(keys) == EXPIRE_ROWS else (None, b"")
         expired_entries = [layout.read_expiry_key(key)[1:] for key in keys]
         self._has_expired |= bool(expired_entries)
-        local_by_data = {row.data: local for local, row in self._logs.items()}
-        staged = {seed.data for seed in self._staged.values()}
-        for data, producer_id in dict.fromkeys([*expired_entries, *self._pending_producers(before_ms)]):
-            if data in staged:  # a staged producer never writes, so its time in `expiry` is exact
-                self._state.put_producer(data, producer_id, None)
+        local_by_data = {row.data_id: local for local, row in self._logs.items()}
+        staged = {seed.data_id for seed in self._staged.values()}
+        for data_id, producer_id in dict.fromkeys([*expired_entries, *self._pending_producers(before_ms)]):
+            if data_id in staged:  # a staged producer never writes, so its time in `expiry` is exact
+                self._state.put_producer(data_id, producer_id, None)
                 continue
-            local = local_by_data.get(data) or self._store.locals.get(data)
+            local = local_by_data.get(data_id) or self._store.locals.get(data_id)
             row = None if local is None else self._logs.get(local) or self._former.get(local)
-            state = self._producers.get(data, producer_id) if row is not None and row.data == data else None
-            if local is None or row is None or state is None or self._state.garbage.get(data) == GARBAGE_ALL:
+            state = self._producers.get(data_id, producer_id) if row is not None and row.data_id == data_id else None
+            if local is None or row is None or state is None or self._state.garbage.get(data_id) == GARBAGE_ALL:
                 continue
             if state.timestamp_ms >= before_ms or producer_id in row.open:  # it is still active
-                list_again(rows, data, producer_id)
+                list_again(rows, data_id, producer_id)
                 continue
-            memtable = self._store.memtables.get(data)
-            if (data, producer_id) in self._producers.changed or (memtable and producer_id in memtable.producers):
+            memtable = self._store.memtables.get(data_id)
+            if (data_id, producer_id) in self._producers.changed or (memtable and producer_id in memtable.producers):
                 self._to_state_store(local)  # otherwise a replay would bring it back
-            self._producers.set(data, producer_id, None)
-            self._state.put_producer(data, producer_id, None)
+            self._producers.set(data_id, producer_id, None)
+            self._state.put_producer(data_id, producer_id, None)
             self._has_expired = True
 
     def _pending_producers(self, before_ms: int) -> Iterator[Identity]:
@@ -415,13 +415,13 @@ class WriteGroup:
         yield from (identity for identity, state in changed if state is not None and state.timestamp_ms < before_ms)
         if store.oldest_pending_ms < before_ms:
             pending = [
-                (state.timestamp_ms, data, producer_id)
-                for data, memtable in store.memtables.items()
+                (state.timestamp_ms, data_id, producer_id)
+                for data_id, memtable in store.memtables.items()
                 for producer_id, state in memtable.producers.items()
                 if state is not None
             ]
             store.oldest_pending_ms = min(pending, default=(GARBAGE_ALL,))[0]
-            yield from ((data, producer_id) for time_ms, data, producer_id in pending if time_ms < before_ms)
+            yield from ((data_id, producer_id) for time_ms, data_id, producer_id in pending if time_ms < before_ms)
 
     def _record_start(self, write: RecordStart) -> None:
         check_start_id(write.start_id)

@@ -28,7 +28,7 @@ def check_integrity(store: Store) -> None:
 
 def _check_batches(snapshot: LogSnapshot) -> None:
     """Read all batches. Check the log's sums, and that exactly the stored markers of aborts are listed."""
-    state, data, stored_end = snapshot.state, snapshot.data, snapshot.batches.stored_end
+    state, data, stored_end = snapshot.state, snapshot.data_id, snapshot.batches.stored_end
     expected, size, markers = state.first_offset, 0, []
     for batch, head in snapshot.batches.whole(state.first_offset, state.log_end_offset):
         if batch.base_offset != expected:

@@ -89,7 +89,7 @@ def _unswept(data: int, offset: int) -> Row:
 
 
 def _log(local: int, snapshot: LogSnapshot, version: int) -> Iterator[Row]:
-    row, data, first = snapshot.row, snapshot.data, snapshot.state.first_offset
+    row, data, first = snapshot.row, snapshot.data_id, snapshot.state.first_offset
     maximum, unindexed = -SIGN, 0
     for found, head in snapshot.batches.whole(first, row.state.log_end_offset):
         key = struct.pack(">IQ", data, found.base_offset)

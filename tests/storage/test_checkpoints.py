@@ -174,7 +174,7 @@ def test_rewriting_a_segment_walks_the_index_once(store: Store, monkeypatch: pyt
     for at in range(0, 300, 20):
         append(store, log, *(batch(each, value=bytes(2_000)) for each in range(at, at + 20)))
         settle(store)
-    data, store.checkpoints._targets = store.rows()[log.local].data, {}
+    data, store.checkpoints._targets = store.rows()[log.local].data_id, {}
     monkeypatch.setattr(checkpoints, "SEGMENT_BYTES", (2**20, 2**20))
     with StateStoreTransaction(store) as state:
         row = store.rows()[log.local]
@@ -202,7 +202,7 @@ def test_a_clock_that_was_ahead_keeps_no_deleted_records(store: Store, ahead_ms:
     settle(store)
     (segment,) = store.segments.files()
     with StateStoreTransaction(store) as state:
-        state.blocks.note_deleted(store.rows()[log.local].data, segment, state.now_ms + ahead_ms, None)
+        state.blocks.note_deleted(store.rows()[log.local].data_id, segment, state.now_ms + ahead_ms, None)
         state.commit()
     settle(store)
     assert (segment not in store.segments.files()) is is_rewritten

@@ -31,7 +31,7 @@ from penstock.storage import (
     layout,
 )
 from penstock.storage.batch_records import contents_of
-from penstock.storage.changes import from_offset
+from penstock.storage.changes.rewriting import remaining_steps
 from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionStep
 from penstock.storage.compactor import task_of
 from penstock.storage.directory import READERS_FILE
@@ -340,7 +340,7 @@ def test_the_rest_of_a_step_is_written_after_the_log_start_has_moved_into_it(
 ) -> None:
     step = one_step(store, monkeypatch)
     done(store, MoveStart(step.log, 1, start))
-    done(store, Compact.of(from_offset([step], start)))
+    done(store, Compact.of(remaining_steps([step], start)))
     offsets = [one.offset for each in step.log.read(start, 12, 2**20) for one in contents_of(each).survivors()]
     assert offsets == [*range(start, 12, 2), 11]
     check_integrity(store)

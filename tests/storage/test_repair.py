@@ -20,10 +20,10 @@ from penstock.storage import (
     Repair,
     Truncate,
     blocks,
-    changes,
     layout,
     transactions,
 )
+from penstock.storage.changes import truncation
 from penstock.storage.producers import ACCEPT, DuplicateBatch, SequenceRefusal, check
 from penstock.storage.repair import read_range
 from tests.mutation import Edit
@@ -277,7 +277,7 @@ def test_deleting_keeps_a_damaged_block_in_the_state_store_for_its_repair(
 
 MUTANTS = {
     "a lost batch stays known": (
-        Edit(changes, "truncate", "max(state.high_watermark, row.rewritten_end)", "state.high_watermark"),
+        Edit(truncation, "truncate", "max(state.high_watermark, row.rewritten_end)", "state.high_watermark"),
         lambda make: test_a_batch_that_was_given_up_and_cut_is_appended_when_it_is_sent_again(make, 3),
     ),
     "a gap among the known batches": (

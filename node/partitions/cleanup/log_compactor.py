@@ -48,7 +48,7 @@ from penstock.storage import (
     StorageError,
     Write,
 )
-from penstock.storage.changes import from_offset
+from penstock.storage.changes.rewriting import remaining_steps
 from penstock.storage.compaction import CompactionParameters
 from penstock.storage.compactor import LENGTH
 
@@ -511,7 +511,7 @@ class LogCompactor:
         while True:
             first_offset = log.state.first_offset
             if group[0].start < first_offset:
-                group = await in_thread(Work.REWRITE, from_offset, group, first_offset)
+                group = await in_thread(Work.REWRITE, remaining_steps, group, first_offset)
             try:
                 return not group or await self._write(partition, group)
             except StaleCompactionError:

@@ -468,7 +468,7 @@ def _read_heads(files: RunFiles, log: Log) -> tuple[LogVersion, list[str], list[
     for name, size_bytes in sizes.items():
         with suppress(DamagedRunError):
             runs.append(files.open(log.key, name, size_bytes))
-    return LogVersion(row.data, row.cuts, row.state.cleaned_offset, row.state.tombstones_below), list(sizes), runs
+    return LogVersion(row.data_id, row.cuts, row.state.cleaned_offset, row.state.tombstones_below), list(sizes), runs
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

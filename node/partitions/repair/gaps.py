@@ -73,7 +73,7 @@ class GapFiller:
         self._read_end, opened = start, dict(self._open)
         intact_headers = [(each.batch.base_offset, each.batch.header) for each in batches]
         ends = [start, *(each.batch.last_offset + 1 for each in batches)]
-        aborts = log.look(lambda snapshot: list(aborts_in(snapshot.rows, snapshot.data, start, end)))
+        aborts = log.look(lambda snapshot: list(aborts_in(snapshot.rows, snapshot.data_id, start, end)))
         for index, gap in enumerate(map(range, ends, [*(base for base, _ in intact_headers), end], strict=False)):
             _follow(opened, intact_headers[max(0, index - 1) : index])
             later = chain(intact_headers[index:], self._headers(end, log.state.log_end_offset))
@@ -139,7 +139,7 @@ def _next_hidden(producer_id: int, offset: int, snapshot: LogSnapshot) -> int:
     """Return where a producer's next aborted or open transaction begins. That is known even if its block is damaged."""
     firsts = [each.first_offset for each in snapshot.row.open.values() if each.producer_id == producer_id]
     firsts += [first for _, first in snapshot.memtable.aborts.get(producer_id, ())] if snapshot.memtable else []
-    stored = next_aborted(snapshot.rows, snapshot.data, producer_id, offset)
+    stored = next_aborted(snapshot.rows, snapshot.data_id, producer_id, offset)
     return min([EVERYTHING if stored is None else stored, *firsts])
 
 

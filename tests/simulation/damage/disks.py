@@ -52,7 +52,7 @@ class WrittenBlocks:
 
         def seen(reader, block, *arguments, **options):
             if self._is_reading:
-                return DecodedBlock(reader._row.data, block, *self.parts(block))
+                return DecodedBlock(reader._row.data_id, block, *self.parts(block))
             return decoded(reader, block, *arguments, **options)
 
         with (

@@ -44,15 +44,9 @@ from penstock.storage import (
     layout,
 )
 from penstock.storage import write_group as real
-from penstock.storage.changes import (
-    check_append,
-    check_content,
-    check_order,
-    check_replaced,
-    check_seed,
-    check_staged,
-    check_tiling,
-)
+from penstock.storage.changes.appending import check_append
+from penstock.storage.changes.rewriting import check_content, check_order, check_replaced, check_tiling
+from penstock.storage.changes.seeds import check_seed, check_staged
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, LogRow
 from penstock.storage.producers import ProducerState, advance
 from penstock.storage.refusals import (
