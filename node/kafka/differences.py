@@ -345,7 +345,7 @@ OF_TOPICS = (
             "node/kafka/server/connection.py",
             "node/kafka/server/reading.py",
             "node/kafka/server/responses.py",
-            "node/kafka/server/backpressure.py",
+            "node/kafka/server/request_memory.py",
         ),
         here="A client that exceeds the [limits of requests and connections](docs/reference/limits.md#kafkas-port) "
         "loses its connection. A node that is short of memory reads requests more slowly.",

@@ -15,10 +15,10 @@ from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.kafka.messages.produce import ProduceResponse
 from penstock.node.kafka.server import connection as module
-from penstock.node.kafka.server.backpressure import BUFFERED_BYTES, CAUGHT_UP_S, SendTimeEstimator
 from penstock.node.kafka.server.connection import THROTTLED_BYTES, KafkaConnection
 from penstock.node.kafka.server.listener_state import KafkaListenerState
 from penstock.node.kafka.server.requests import ITEM_BYTES
+from penstock.node.kafka.server.send_times import BUFFERED_BYTES, CAUGHT_UP_S, SendTimeEstimator
 from penstock.node.kafka.server.versions import APIS
 from penstock.node.kafka.throttling import LONGEST_WAIT_S, fetch_bytes
 from penstock.node.network.in_flight_limit import InFlightLimit

@@ -5,16 +5,16 @@ answers. listener_state.py has what all connections share.
 
 Requests are begun in order and answered in order. Produce and OffsetCommit run side by side, so that a client with
 several of them in flight does not wait for each commit; anything else begins when all before it is answered. Produce
-also waits for admission in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading stops
-while too much is unanswered, here or in the whole node, or while the client does not take its responses. Anything but a
-Kafka request ends the connection, and a gRPC connection is passed on.
+also waits for admission in a busy node (produce_admission.py), and any request for its quotas (throttling.py). Reading
+stops while too much is unanswered, here or in the whole node, or while the client does not take its responses. Anything
+but a Kafka request ends the connection, and a gRPC connection is passed on.
 
 A request is parsed only when the loop has time for it (ADR 45). A client that has yet to log in is called a *stranger*,
 and may have one request at a time. Reading is never paused for a stranger: if it sends too much, its connection is
 closed.
 
 Memory is counted in three places: a stranger's in the node's *budget* (network/budget.py), which also shares out the
-loop's time; other clients' requests in the *pool* (backpressure.py); long polls and responses in shared_limits.py.
+loop's time; other clients' requests in the *pool* (request_memory.py); long polls and responses in shared_limits.py.
 While a connection waits for a stalled partition, its requests count in network/stalled_writes.py instead of the pool.
 """
 
@@ -44,12 +44,10 @@ from penstock.node.kafka.authorization import FOR_EVERYBODY, NEVER_INTERRUPTED, 
 from penstock.node.kafka.listener_view import MAIN_LISTENER, ListenerView
 from penstock.node.kafka.records.produce import awaited_by
 from penstock.node.kafka.server import authentication, frames
-from penstock.node.kafka.server.backpressure import (
-    ConnectionMemory,
-    ProduceAdmission,
-)
 from penstock.node.kafka.server.listener_state import KafkaListenerState
+from penstock.node.kafka.server.produce_admission import ProduceAdmission
 from penstock.node.kafka.server.reading import SocketReader
+from penstock.node.kafka.server.request_memory import ConnectionMemory
 from penstock.node.kafka.server.requests import ITEM_BYTES, QueuedRequest, is_unacknowledged, read_unusual
 from penstock.node.kafka.server.responses import MAX_UNSENT_BYTES, ResponseWriter, encoded
 from penstock.node.kafka.server.versions import APIS

@@ -8,9 +8,9 @@ from functools import partial
 
 from penstock.node.kafka.api import HandlerDependencies
 from penstock.node.kafka.listener_view import ListenerView
-from penstock.node.kafka.server.backpressure import STALLED_S
 from penstock.node.kafka.server.connection import KafkaConnection
 from penstock.node.kafka.server.listener_state import BASE_ITEMS, KafkaListenerState
+from penstock.node.kafka.server.request_memory import STALLED_S
 from penstock.node.kafka.shared_limits import IDLE_S, SHORT_RESPONSE_BYTES
 from penstock.node.kafka.stuck_producers import departures, is_stuck
 from penstock.node.network.budget import NodeBudget

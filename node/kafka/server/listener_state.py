@@ -10,11 +10,11 @@ from penstock.node.kafka.api import (
 )
 from penstock.node.kafka.server import frames
 from penstock.node.kafka.server.authentication import ConnectionAuthenticator
-from penstock.node.kafka.server.backpressure import (
+from penstock.node.kafka.server.counting import KafkaRequestCounter
+from penstock.node.kafka.server.request_memory import (
     PausableConnection,
     RequestMemoryPool,
 )
-from penstock.node.kafka.server.counting import KafkaRequestCounter
 from penstock.node.kafka.server.responses import ResponseWriter
 from penstock.node.kafka.shared_limits import (
     SharedLimits,

@@ -1,16 +1,46 @@
 """Pauses and resumes the socket of a Kafka connection, and judges how fast its requests arrive. Loop thread only."""
 
 import asyncio
+import contextlib
+import socket
 from collections.abc import Callable
 
-from penstock.node.kafka.server.backpressure import STALLED_S, ReceiveLowWatermark, SendTimeEstimator
 from penstock.node.kafka.server.frames import FrameReader
+from penstock.node.kafka.server.request_memory import STALLED_S
+from penstock.node.kafka.server.send_times import SendTimeEstimator
 
 SLOW_S = 60.0
 """A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
 ARRIVAL_S = 60.0
 SLOWEST_BYTES_S = 1024
 """A request must arrive at this rate, with ARRIVAL_S of grace. Nor may it stand still for ARRIVAL_S."""
+PIECE_BYTES = 64 << 10
+"""The loop wakes up when this much has arrived. With a higher value, a slow client would look silent."""
+TLS_RECORD_BYTES = (16 << 10) + 300
+"""The largest TLS record. This much may have arrived and still count as missing, since it cannot be decrypted yet."""
+
+
+class ReceiveLowWatermark:
+    """A socket's SO_RCVLOWAT: how much must arrive before the event loop is told.
+
+    The operating system buffers a long request, so that the loop wakes up for large pieces only. Clients send with TLS
+    in small pieces: without this, a node would be woken six times as often for the same bytes. The node never waits for
+    more than the client is about to send: the rest of a request that has begun.
+    """
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._socket: socket.socket | None = transport.get_extra_info("socket")
+        self._undecrypted_bytes = 0 if transport.get_extra_info("sslcontext") is None else TLS_RECORD_BYTES
+        self._least = 1
+
+    def expect(self, missing: int) -> None:
+        """Set the watermark for a partial request that lacks `missing` bytes. 0 means that there is none."""
+        watermark = max(1, min(missing - self._undecrypted_bytes, PIECE_BYTES))
+        if watermark == self._least or self._socket is None:
+            return
+        self._least = watermark
+        with contextlib.suppress(OSError):  # the connection has ended
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, watermark)
 
 
 class SocketReader:

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from penstock.node.guard.quotas.meter import UNLIMITED
-from penstock.node.kafka.server.backpressure import ProduceAdmission
+from penstock.node.kafka.server.produce_admission import ProduceAdmission
 from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit
 from penstock.node.partitions import AppendResult, Done
 from penstock.node.services.records import producer_service

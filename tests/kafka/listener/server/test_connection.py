@@ -15,10 +15,10 @@ from penstock.node.kafka import throttling
 from penstock.node.kafka.api import DisconnectError, EncodedResponse, KafkaApi
 from penstock.node.kafka.messages.heartbeat import HEARTBEAT_REQUEST, HEARTBEAT_RESPONSE, HeartbeatResponse
 from penstock.node.kafka.server import connection, listener
-from penstock.node.kafka.server.backpressure import STALLED_S
 from penstock.node.kafka.server.connection import MAX_WAITING, KafkaConnection
 from penstock.node.kafka.server.frames import FIRST_PIECE_BYTES
 from penstock.node.kafka.server.listener_state import KafkaListenerState
+from penstock.node.kafka.server.request_memory import STALLED_S
 from penstock.node.kafka.server.versions import APIS
 from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit
 from penstock.node.process.counters import NodeCounters

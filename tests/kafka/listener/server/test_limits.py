@@ -12,10 +12,10 @@ from penstock.node.kafka.api import DisconnectError, EncodedResponse
 from penstock.node.kafka.messages.fetch import PartitionData
 from penstock.node.kafka.records import fetch
 from penstock.node.kafka.server import connection, frames, listener
-from penstock.node.kafka.server.backpressure import STALLED_S
 from penstock.node.kafka.server.connection import STRANGER_REQUESTS
 from penstock.node.kafka.server.listener_state import BASE_ITEMS
 from penstock.node.kafka.server.reading import ARRIVAL_S
+from penstock.node.kafka.server.request_memory import STALLED_S
 from penstock.node.kafka.server.versions import APIS
 from penstock.node.kafka.shared_limits import LIGHT_ITEMS
 from penstock.node.network import budget

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.kafka.server.backpressure import PIECE_BYTES, ReceiveLowWatermark
 from penstock.node.kafka.server.frames import ROOM_BYTES, FrameReader
+from penstock.node.kafka.server.reading import PIECE_BYTES, ReceiveLowWatermark
 from tests.certificates import Authority
 
 pytestmark = pytest.mark.long

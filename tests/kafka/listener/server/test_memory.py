@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from penstock.node.kafka.server.backpressure import LEAST_WHOLE_BYTES, STALLED_S, RequestMemoryPool
+from penstock.node.kafka.server.request_memory import LEAST_WHOLE_BYTES, STALLED_S, RequestMemoryPool
 
 pytestmark = pytest.mark.long
 
