@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import fields, replace
 from types import FrameType, SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import grpc
 import uvloop
@@ -29,6 +30,7 @@ from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.kafka.api import HandlerDependencies, HandlerState
+from penstock.node.kafka.records import produce
 from penstock.node.kafka.server.connection import KafkaConnection
 from penstock.node.kafka.server.listener_state import KafkaListenerState
 from penstock.node.kafka.wire import WriteBuffer, put_cdata, put_string
@@ -267,13 +269,15 @@ async def cost(way: Callable[[Logs, int], list[Send]], senders: int, rounds: int
         nonlocal calls
         calls += event == "call" and frame.f_globals is not globals()
 
-    await asyncio.gather(*(_repeat(send, WARM_ROUNDS) for send in sends))
-    began_s, former = time.thread_time(), sys.getprofile()
-    sys.setprofile(count if counts else former)
-    try:
-        await asyncio.gather(*(_repeat(send, rounds) for send in sends))
-    finally:
-        sys.setprofile(former)
+    # Kafka's port hands its checks to threads when they take long. For a count its clock stands still, at `float()`.
+    with mock.patch.object(produce, "perf_counter", float if counts else time.perf_counter):
+        await asyncio.gather(*(_repeat(send, WARM_ROUNDS) for send in sends))
+        began_s, former = time.thread_time(), sys.getprofile()
+        sys.setprofile(count if counts else former)
+        try:
+            await asyncio.gather(*(_repeat(send, rounds) for send in sends))
+        finally:
+            sys.setprofile(former)
     if logs.records != senders * (WARM_ROUNDS + rounds):
         raise RuntimeError(f"only {logs.records} records were appended")
     return (calls if counts else 1e6 * (time.thread_time() - began_s)) / (senders * rounds)
