@@ -21,12 +21,12 @@ from dataclasses import asdict, dataclass, replace
 from itertools import pairwise
 from typing import NamedTuple
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.backup.concurrency import for_each
 from penstock.backup.plans.queue_plan import LOG_START, PAGE_JOBS, pages_of, renamed_priorities
 from penstock.client.admin.queues import QueueSettings, QueueSummary
 from penstock.client.errors import UnknownQueueError
 from penstock.client.records import TopicPartition
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.ends import OutputBarrier
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.groups import GROUPS_AT_ONCE, may_pass
@@ -67,7 +67,7 @@ class ClusterQueues(NamedTuple):
     """Only of those queues that have progress in a topic that was asked for."""
 
 
-async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> ClusterQueues:
+async def read_queues(admin: MirrorAdmin, selection: GroupSelection, origins: Names) -> ClusterQueues:
     """Return the selected queues, and their progress in the topics of `origins`, which maps names to the source's."""
     queues = Queues()
 
@@ -346,7 +346,7 @@ def _origins(topic: TargetTopic) -> Iterator[str]:
             yield name
 
 
-async def _check_letters_are_copied(source: BackupAdmin, queue: QueueSummary, progress: Progress, names: Names) -> None:
+async def _check_letters_are_copied(source: MirrorAdmin, queue: QueueSummary, progress: Progress, names: Names) -> None:
     """Raise if a queue has letters in a default topic without a copy. Their jobs would count as finished here."""
     lacking = {_letter_topic(queue, partition.topic) for partition in progress} - names.keys()
     if lacking and not queue.settings.dead_letter_topic and queue.counts and queue.counts.dead:
@@ -554,7 +554,7 @@ class QueueFollower:
             request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=is_dry_run)
             await self._target.copy_queue_state(request)
 
-    async def _drop(self, source: BackupAdmin, queue: QueueSummary, topics: set[str], *, is_listed: bool) -> None:
+    async def _drop(self, source: MirrorAdmin, queue: QueueSummary, topics: set[str], *, is_listed: bool) -> None:
         """Forget a queue's progress in `topics`, as the source has. Delete the queue if it is gone and reads no others.
 
         `is_listed`: the source lists the queue.

@@ -8,9 +8,8 @@ Rule numbers refer to docs/internals/replication-rules.md.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.backup.copies.retention import pause_for
-from penstock.client.admin import groups, quotas
+from penstock.client.admin import groups, queues, quotas
 from penstock.client.admin.access import Acl, acl_message
 from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.admin.topic_config import config_of
@@ -21,6 +20,7 @@ from penstock.client.network.list_offsets import ask_leaders
 from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.partition import STATE_TIMEOUT_MS
 from penstock.mirror.topics import TargetTopic, promoted_from, resets_for
 from penstock.protocol.errors import PenstockError
@@ -32,7 +32,13 @@ from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1 import topic_service_pb2 as topic_pb
 from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
-from penstock.v1.queue_service_pb2 import CopyQueueStateRequest, CopyQueueStateResponse
+from penstock.v1.queue_service_pb2 import (
+    AlterQueueRequest,
+    CopyQueueStateRequest,
+    CopyQueueStateResponse,
+    PauseQueueRequest,
+    ResumeQueueRequest,
+)
 
 COPY_METHOD = "/penstock.v1.MirrorService/CopyBatches"
 COPY_TIMEOUT_MS = 10_000
@@ -40,7 +46,7 @@ REQUEST_ITEMS = 1_000
 """The most partitions or offsets in one request."""
 
 
-class MirrorTarget(BackupAdmin):
+class MirrorTarget(MirrorAdmin):
     """An `Admin` of the cluster that is copied to, with the calls that a mirror needs. Raises the errors of `Admin`."""
 
     async def open(self) -> None:
@@ -259,6 +265,20 @@ class MirrorTarget(BackupAdmin):
             )
             results += answer.results
         return results
+
+    async def alter_queue_copy(self, name: str, *, validate_only: bool = False, **settings: Any) -> None:
+        """Like `alter_queue`, but no quota refuses it."""
+        request = AlterQueueRequest(
+            queue=name, settings=queues.settings_message(**settings), validate_only=validate_only, is_copy=True
+        )
+        await queues.submit_settings(self._caller, request)
+
+    async def copy_pause(self, name: str, *, is_paused: bool) -> None:
+        """Pause or resume a queue with the source of its mirror. A pause that was made in this cluster stays."""
+        if is_paused:
+            await queues.pause_queue(self._caller, PauseQueueRequest(queue=name, is_copy=True))
+        else:
+            await queues.resume_queue(self._caller, ResumeQueueRequest(queue=name, is_copy=True))
 
     async def copy_queue_state(self, request: CopyQueueStateRequest) -> None:
         """Write one page of a job queue's progress."""

@@ -8,8 +8,9 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from penstock.backup.calls.cluster import BackupAdmin, LogChangedError
+from penstock.backup.calls.cluster import BackupAdmin
 from penstock.backup.calls.leaders import BackupLeaders, has_retention
+from penstock.backup.calls.log_reader import LogChangedError
 from penstock.backup.create.log_saver import ATTEMPTS
 from penstock.backup.create.progress import BackupProgress, PacedLogReader
 from penstock.backup.create.restoring_tiers import save_restoring

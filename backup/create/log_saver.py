@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Protocol
 
-from penstock.backup.calls.cluster import LogChangedError, LogStartMovedError
 from penstock.backup.calls.leaders import BackupLeaders, has_retention, is_compacted
+from penstock.backup.calls.log_reader import LogChangedError, LogStartMovedError
 from penstock.backup.create.progress import PacedLogReader
 from penstock.backup.errors import UnsavedLogError
 from penstock.backup.formats.backup_format import (

@@ -16,7 +16,8 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
-from penstock.backup.calls.cluster import BackupAdmin, RestoreLogWriter
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.log_writer import RestoreLogWriter
 from penstock.backup.concurrency import for_each
 from penstock.backup.copies.replicas import factor_of_copy, factor_to_name
 from penstock.backup.copies.retention import pause_for

@@ -13,7 +13,8 @@ from contextlib import aclosing
 from itertools import pairwise, takewhile
 from typing import Protocol
 
-from penstock.backup.calls.cluster import BackupAdmin, LogChangedError
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.log_reader import LogChangedError
 from penstock.backup.errors import (
     BackupError,
     DamagedObjectError,

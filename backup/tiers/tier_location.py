@@ -9,7 +9,8 @@ from contextlib import suppress
 from copy import copy
 from typing import NamedTuple
 
-from penstock.backup.calls.cluster import BackupAdmin, LogChangedError
+from penstock.backup.calls.cluster import BackupAdmin
+from penstock.backup.calls.log_reader import LogChangedError
 from penstock.backup.concurrency import for_each
 from penstock.backup.errors import BackupError, suppress_lost
 from penstock.backup.formats.backup_format import BackupManifest, name_at, path_of, time_of

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 import typer
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.cli.common.arguments import Names
 from penstock.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, printable, say, show
 from penstock.cli.common.terminal import ProgressBar
@@ -16,6 +15,7 @@ from penstock.cli.mirror.mirror import Memory, memory_bytes, renames_option
 from penstock.cli.mirror.source_options import GivenSource, with_source
 from penstock.cli.mirror.status import left_out_of
 from penstock.cli.settings import Format, Settings, command
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.check import CheckVerdict, PartitionCheck, check_partitions, pairs_of
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.penstock_source import PenstockSource
@@ -57,7 +57,7 @@ def check(
                 raise MirrorError("no topic is mirrored. To compare one that was promoted, name it")
             if source.is_target and any(one.source == one.copy for one in pairs):
                 raise MirrorError("the source is this cluster, so a topic would be compared with itself")
-            copy = PenstockSource(await stack.enter_async_context(settings.admin(BackupAdmin)))
+            copy = PenstockSource(await stack.enter_async_context(settings.admin(MirrorAdmin)))
             stack.push_async_callback(copy.close)
             done = 0
             bar = ProgressBar(lambda: (done, f"{done:,} offsets compared"), 1)

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.cli.common.hangup import survive_hangups
 from penstock.cli.common.output import EXIT_INTERRUPTED, say
 from penstock.cli.mirror.source_options import PREFIX, SourceOptions
@@ -20,6 +19,7 @@ from penstock.cli.settings import Settings, address_mapping
 from penstock.client.errors import RequestTimeoutError, TlsError
 from penstock.client.network.connection import parse_bootstrap
 from penstock.client.network.dependencies import ClientDependencies
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.kafka import open_kafka_source
 from penstock.mirror.kafka.properties_file import PropertiesFile
@@ -63,7 +63,7 @@ def with_target(
         return code_at_signal
 
 
-class SourceAdmin(BackupAdmin):
+class SourceAdmin(MirrorAdmin):
     """A client of the source. It does not read the process's environment, which has the target's credentials."""
 
     def __init__(self, options: SourceOptions, timeout_ms: int | None) -> None:
@@ -117,7 +117,7 @@ def _registry_of(options: SourceOptions, file: PropertiesFile | None) -> Registr
     return RegistrySettings.from_properties(file.values if file else {}, options.schema_registry or None)
 
 
-async def _open_penstock(settings: Settings, options: SourceOptions, stack: contextlib.AsyncExitStack) -> BackupAdmin:
+async def _open_penstock(settings: Settings, options: SourceOptions, stack: contextlib.AsyncExitStack) -> MirrorAdmin:
     timeout_ms = None if settings.timeout is None else int(settings.timeout * 1000)
     try:
         admin = await stack.enter_async_context(SourceAdmin(options, timeout_ms))
@@ -129,7 +129,7 @@ async def _open_penstock(settings: Settings, options: SourceOptions, stack: cont
     return admin
 
 
-async def _first_contact(admin: BackupAdmin, servers: str) -> None:
+async def _first_contact(admin: MirrorAdmin, servers: str) -> None:
     """Make the first call, and probe for Kafka, which closes gRPC connections silently: the client would time out."""
     contact = asyncio.ensure_future(admin.cluster_id())
     try:

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence, Sized
 from contextlib import asynccontextmanager
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.backup.copies.replicas import present_factor
 from penstock.client.admin.access import Acl
 from penstock.client.admin.topic_requests import topic_of
 from penstock.client.errors import AccessDeniedError, TlsError, is_retriable, is_unknown
 from penstock.client.network.list_offsets import list_offsets
 from penstock.client.records import Timestamp, TopicPartition
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.penstock_source.epochs import DivergenceChecker
 from penstock.mirror.penstock_source.groups import read_groups
@@ -39,7 +39,7 @@ class PenstockSource:
     It binds the admin client to its present cluster, even if another one takes over all the addresses (ADR 40).
     """
 
-    def __init__(self, admin: BackupAdmin) -> None:
+    def __init__(self, admin: MirrorAdmin) -> None:
         """`admin` must be open. The caller closes it."""
         self.admin = admin
         self._caller = admin._caller  # noqa: SLF001 - its session is not for applications

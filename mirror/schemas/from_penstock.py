@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client.errors import is_retriable, is_unknown
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.mirror.schemas.contents import RegistryContents, unless_default
 from penstock.mirror.schemas.writer import SchemaPlan, SchemaWriter
@@ -20,7 +20,7 @@ class PenstockSchemaCopier:
     The source's user needs DESCRIBE on the cluster and READ on all subjects; the target's needs ALTER on the cluster.
     """
 
-    def __init__(self, source: BackupAdmin, target: BackupAdmin, *, tell: Callable[[str], None] | None = None) -> None:
+    def __init__(self, source: MirrorAdmin, target: MirrorAdmin, *, tell: Callable[[str], None] | None = None) -> None:
         """`tell` gets sentences about what cannot be copied as it is. Without it, they are logged."""
         self._source = source
         self.writer = SchemaWriter(target, tell)

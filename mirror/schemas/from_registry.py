@@ -14,7 +14,7 @@ import contextlib
 import time
 from collections.abc import Callable
 
-from penstock.backup.calls.cluster import BackupAdmin
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.schemas.contents import RegistryContents, key_of
 from penstock.mirror.schemas.registry_answers import MAX_NUMBER
@@ -43,7 +43,7 @@ class RegistrySchemaCopier:
     def __init__(
         self,
         settings: RegistrySettings,
-        target: BackupAdmin,
+        target: MirrorAdmin,
         *,
         tell: Callable[[str], None] | None = None,
         monotonic_s: Callable[[], float] = time.monotonic,

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from dataclasses import dataclass, field
 from itertools import islice
 
-from penstock.backup.calls.cluster import BackupAdmin
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError, SchemaConflictError
 from penstock.mirror.schemas.contents import (
     PORTION_VERSIONS,
@@ -64,7 +64,7 @@ class SchemaPlan:
     """The versions that `new_versions` counts."""
 
 
-async def release_schemas(target: BackupAdmin) -> bool:
+async def release_schemas(target: MirrorAdmin) -> bool:
     """Let the target's registry give out ids, far above the copied ones. Return whether a mirror had locked it.
 
     It needs no source, and may be repeated. A mirror that goes on, or starts again, does not lock the registry again.
@@ -73,12 +73,12 @@ async def release_schemas(target: BackupAdmin) -> bool:
     return await target.release_schemas()
 
 
-async def lock_schemas(target: BackupAdmin) -> None:
+async def lock_schemas(target: MirrorAdmin) -> None:
     """Lock the target's registry, even if it was released. It may be repeated. Raises PenstockError."""
     await target.import_schemas(pb.ImportSchemasRequest(lock_again=True))
 
 
-async def is_locked(target: BackupAdmin) -> bool:
+async def is_locked(target: MirrorAdmin) -> bool:
     """Return whether the target's registry is a mirror of another one. Raises PenstockError."""
     return (await target.import_schemas(pb.ImportSchemasRequest(validate_only=True))).locked
 
@@ -86,7 +86,7 @@ async def is_locked(target: BackupAdmin) -> bool:
 class SchemaWriter:
     """The writer of one source's schemas. It remembers what the target has taken, and sends only the rest."""
 
-    def __init__(self, target: BackupAdmin, tell: Callable[[str], None] | None) -> None:
+    def __init__(self, target: MirrorAdmin, tell: Callable[[str], None] | None) -> None:
         """`tell` gets each sentence for the operator once. Without it, they are logged as warnings."""
         self.are_topics_own: Callable[[], Awaitable[list[bool]]] | None = None
         """Returns for each mirrored topic of the target whether it is from this source. None skips that check."""

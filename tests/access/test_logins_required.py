@@ -13,7 +13,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.cli import run
 from penstock.client import Acl, Admin
 from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
@@ -21,6 +20,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.mirror.acls import copy_acls
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.penstock_source.source import PenstockSource
 from penstock.node.guard.access.call_rules import RULES
 from penstock.protocol.reasons import Reason
@@ -240,7 +240,7 @@ def test_an_acl_for_anonymous_admits_them_unless_the_wildcard_denies(lenient: De
 
 async def test_a_mirror_opens_no_more_than_its_source(strict: DevCluster, lenient: DevCluster) -> None:
     async with (
-        BackupAdmin(strict.bootstrap, credentials=shown(strict, "ca", "admin")) as source,
+        MirrorAdmin(strict.bootstrap, credentials=shown(strict, "ca", "admin")) as source,
         Admin(lenient.bootstrap, credentials=shown(lenient, "ca", "admin")) as target,
     ):
         assert (await source.identity()).require_login

@@ -3,8 +3,8 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Producer, TopicPartition
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.source import SourceFaultKind, SourcePosition
 from penstock.protocol.batch import read
@@ -16,7 +16,7 @@ MIB = 1 << 20
 
 @asynccontextmanager
 async def opened(bootstrap, **options):
-    async with BackupAdmin(bootstrap, **options) as admin:
+    async with MirrorAdmin(bootstrap, **options) as admin:
         source = PenstockSource(admin)
         try:
             yield admin, source

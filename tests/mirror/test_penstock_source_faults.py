@@ -6,11 +6,11 @@ import signal
 import grpc
 import pytest
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Acl, Admin, TopicPartition
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.network import callee
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.source import SourceFaultKind
@@ -99,7 +99,7 @@ async def test_missing_rights_are_named(tmp_path):
             topic = await root.create_topic("t")
             may_describe = Acl("User:mirror", "describe", "topic", "t")
             await root.add_acls([may_describe])
-            async with as_user(BackupAdmin(cluster.bootstrap), (await root.create_token("mirror")).token) as admin:
+            async with as_user(MirrorAdmin(cluster.bootstrap), (await root.create_token("mirror")).token) as admin:
                 source = PenstockSource(admin)
                 assert list((await source.describe(lambda _: True)).topics) == ["t"]
                 (read,) = await source.fetch(1, [at(topic)], MIB, 30_000)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from penstock.backup.calls.cluster import BackupLogReader, LogChangedError
+from penstock.backup.calls.log_reader import BackupLogReader, LogChangedError
 from penstock.backup.plans.backup_plan import ResumePosition
 from penstock.client import Producer, TopicPartition
 from penstock.client.consumer.stored_stream import StoredBatchStream

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from penstock.backup.calls import cluster
-from penstock.backup.calls.cluster import LATE_MS, LeaderCaller, RestoreLogWriter
+from penstock.backup.calls import leader_caller
+from penstock.backup.calls.leader_caller import LATE_MS, LeaderCaller
+from penstock.backup.calls.log_writer import RestoreLogWriter
 from penstock.client import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -44,7 +45,7 @@ async def test_a_refusal_is_final_when_the_leader_must_know(
         pass
 
     monkeypatch.setattr(LeaderCaller, "_attempt", attempt)
-    monkeypatch.setattr(cluster, "refresh_leaders", refreshed)
+    monkeypatch.setattr(leader_caller, "refresh_leaders", refreshed)
     session: Any = SimpleNamespace(clock=clock, rng=random.Random(1))
     writer = RestoreLogWriter(session, TopicPartition("orders", 0), (b"", "backup"), TIMEOUT_MS)
     if is_written:

@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.backup.calls import cluster
+from penstock.backup.calls import cluster, log_reader
 from penstock.backup.create.backup_job import RESTORE_POINTS, BackupJob
 from penstock.backup.create.log_saver import LogSaver
 from penstock.backup.create.progress import PacedLogReader
@@ -164,7 +164,7 @@ class Stage:
                     if actions:
                         await actions.pop()()
 
-        self.patch(cluster, "WINDOW_BYTES", WINDOW_BYTES)
+        self.patch(log_reader, "WINDOW_BYTES", WINDOW_BYTES)
         self.patch(PacedLogReader, "paced", stalling)
 
     # ---- the backup

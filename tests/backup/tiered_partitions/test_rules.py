@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from penstock.backup.calls.cluster import LogChangedError
+from penstock.backup.calls.log_reader import LogChangedError
 from penstock.backup.errors import BackupError
 from penstock.backup.formats import tier_format
 from penstock.backup.formats.backup_format import name_of

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.backup.calls.cluster import LogChangedError
+from penstock.backup.calls.log_reader import LogChangedError
 from penstock.backup.create.log_saver import LogSaver, PartitionRange
 from penstock.backup.errors import UnsavedLogError
 from penstock.backup.formats.backup_format import METADATA, BackupManifest, TopicBackup, name_at, name_of

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
-from penstock.backup.calls.cluster import LogChangedError
+from penstock.backup.calls.log_reader import LogChangedError
 from penstock.backup.create.backup_job import BackupJob
 from penstock.backup.create.prune_job import KeptBackups, prune
 from penstock.backup.errors import ArchivedObjectError, BackupError, DiskReadError

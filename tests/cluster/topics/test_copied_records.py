@@ -9,6 +9,7 @@ from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Admin, TopicPartition, blocking
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.mirror.target import MirrorTarget
@@ -146,7 +147,7 @@ def test_a_restored_group_is_still_one_that_was_used_once(shell, admin, bootstra
 async def test_a_mirror_tells_that_a_group_was_used_once(admin, bootstrap, tmp_path):
     topic = await asyncio.to_thread(with_old_records, admin, bootstrap)
     with nodes.running(nodes.formatted(tmp_path, make_plan(free_ports(2)))) as site:
-        async with BackupAdmin(bootstrap) as there, MirrorTarget(site.bootstrap) as target:
+        async with MirrorAdmin(bootstrap) as there, MirrorTarget(site.bootstrap) as target:
             await there.alter_offsets(topic, {TopicPartition(topic, 0): 3})
             (saved,) = await there.offsets_to_save(topic)
             source = PenstockSource(there)

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import Acl, Admin, PenstockError, Producer
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.security.credentials import credentials_from
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.preview import preview_mirror
@@ -107,7 +107,7 @@ async def sites(brokers, request, monkeypatch, tmp_path):
         reader, mirror = (await there.create_token("reader")).token, (await here.create_token("mirror")).token
         await there.add_acls([Acl(f"User:{name}", "all", "topic", name, prefixed=True)])
         await there.create_topic(name, 1)
-        source = PenstockSource(await enter(BackupAdmin(brokers[0].bootstrap, credentials=login(brokers[0], reader))))
+        source = PenstockSource(await enter(MirrorAdmin(brokers[0].bootstrap, credentials=login(brokers[0], reader))))
         stack.push_async_callback(source.close)
         target = await enter(MirrorTarget(brokers[1].bootstrap, credentials=login(brokers[1], mirror)))
         yield Sites(brokers, there, here, source, target, name, reader, [])

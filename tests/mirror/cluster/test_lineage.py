@@ -7,12 +7,12 @@ from dataclasses import asdict, dataclass
 import grpc
 import pytest
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.backup.calls.leaders import BackupLeaders
 from penstock.backup.create import restore_point
 from penstock.cli import run
 from penstock.client import Deduplicator, OffsetOutOfRangeError, TopicPartition, read_pieces, read_table
 from penstock.client.blocking import Admin, Consumer, Producer
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.failover import ForcedPromotionJob
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.promotion import PromotionJob, PromotionOptions
@@ -60,7 +60,7 @@ class Topic:
         return Topic(at, self.name)
 
     async def _mirror(self, at, promotes):
-        async with BackupAdmin(self.at) as admin, MirrorTarget(at) as target:
+        async with MirrorAdmin(self.at) as admin, MirrorTarget(at) as target:
             source = PenstockSource(admin)
             runner = MirrorRunner(source, target, MirrorOptions(TopicSelection([self.name])), print)
 

@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.cli.mirror.loss_text import loss_statement
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
 from penstock.client.errors import is_retriable
 from penstock.mirror import runner as runners
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.check import check_partitions, pairs_of
 from penstock.mirror.copier import CopyOptions, RecordCopier
 from penstock.mirror.ends import OutputBarrier
@@ -68,7 +68,7 @@ class CompactedSource(PenstockSource):
 class Sites:
     there: str
     here: str
-    admin: BackupAdmin
+    admin: MirrorAdmin
     target: MirrorTarget
     producer: Producer
     name: str
@@ -198,7 +198,7 @@ async def sites(clusters, request, monkeypatch):
     monkeypatch.setattr("penstock.mirror.copier.LEAST_INTERVAL_MS", 150)
     monkeypatch.setattr("penstock.mirror.copier.REFUSED_MS", 100)
     there, here = (cluster.bootstrap for cluster in clusters)
-    async with BackupAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
+    async with MirrorAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
         name = request.node.name[5:].replace("[", "-").rstrip("]")
         await admin.create_topic(name, 1)
         yield Sites(there, here, admin, target, producer, name)

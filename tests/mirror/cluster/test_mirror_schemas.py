@@ -9,12 +9,12 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.schema_registry.error import SchemaRegistryError
 from confluent_kafka.serialization import MessageField, SerializationContext
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.cli import run
 from penstock.client.admin.access import Acl
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.mirror.acls import copy_acls
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings, release_schemas
 from penstock.protocol.errors import PenstockError
 from penstock.v1 import schema_service_pb2 as pb
@@ -57,7 +57,7 @@ def read(cluster, data):
 @pytest.mark.parametrize("by", ["grpc", "rest"])
 async def test_programs_move_with_their_schemas(clusters, by):
     old, new = clusters
-    async with BackupAdmin(old.bootstrap) as source, BackupAdmin(new.bootstrap) as target:
+    async with MirrorAdmin(old.bootstrap) as source, MirrorAdmin(new.bootstrap) as target:
         by_rest = RegistrySchemaCopier(RegistrySettings.from_url(url_of(old)), target)
         copier = by_rest if by == "rest" else PenstockSchemaCopier(source, target)
         await copier.copy()
@@ -104,7 +104,7 @@ async def test_acls_decide_the_same_under_the_new_names(clusters):
             return False
 
     old, new = clusters
-    async with BackupAdmin(old.bootstrap) as source, BackupAdmin(new.bootstrap) as target:
+    async with MirrorAdmin(old.bootstrap) as source, MirrorAdmin(new.bootstrap) as target:
         await source.add_acls(
             [Acl("User:ann", "read", "topic", "*"), Acl("User:ann", "read", "topic", "pay", denies=True)]
         )
@@ -123,7 +123,7 @@ async def test_a_dry_run_names_the_subject_that_a_second_registry_would_replace(
     first = Registry()
     await first.import_schemas(pb.ImportSchemasRequest(last_id=100))
     await first.register("orders-value", fixed(1))
-    async with BackupAdmin(new.bootstrap) as target:
+    async with MirrorAdmin(new.bootstrap) as target:
         await PenstockSchemaCopier(first, target).copy()
     write(old, ORDER)
     monkeypatch.setenv("PENSTOCK_BOOTSTRAP", new.bootstrap)

@@ -19,7 +19,7 @@ def user_of(name):
 
 
 class Registry(SchemaNode):
-    """It has the calls of BackupAdmin that copiers make."""
+    """It has the calls of MirrorAdmin that copiers make."""
 
     def __init__(self):
         super().__init__()

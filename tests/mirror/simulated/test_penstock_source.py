@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
-from penstock.backup.calls.cluster import BackupAdmin
 from penstock.client import TopicPartition
 from penstock.client.tasks import end_tasks
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import SourceUnavailableError
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.source import SourceFaultKind, SourcePosition
@@ -50,7 +50,7 @@ def run(seed):
     seen, work = [], AdminClient.work
 
     async def work_and_follow(client):
-        admin = BackupAdmin(client.site.bootstrap, timeout_ms=4_000)
+        admin = MirrorAdmin(client.site.bootstrap, timeout_ms=4_000)
         admin._dependencies = client.dependencies()
         async with admin:
             source = PenstockSource(admin)

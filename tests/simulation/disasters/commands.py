@@ -14,6 +14,7 @@ from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import Acl, AclFilter, Consumer, Producer, TopicExistsError, TopicPartition, UnknownTopicError
 from penstock.client.errors import InvalidRequestError
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.failover import ForcedPromotionJob
 from penstock.mirror.penstock_source import PenstockSource
@@ -262,7 +263,7 @@ class MirrorCommand(Command):
     async def source(self, target):
         """Yield the first cluster as a source of records, and of schemas."""
         async with (
-            self.client(BackupAdmin, self.world.bootstrap, timeout_ms=TIMEOUT_MS) as admin,
+            self.client(MirrorAdmin, self.world.bootstrap, timeout_ms=TIMEOUT_MS) as admin,
             contextlib.AsyncExitStack() as stack,
         ):
             source = PenstockSource(admin)

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from penstock.backup.calls.cluster import BackupAdmin
+from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.check import CheckVerdict, check_partitions, pairs_of
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.failover import ForcedPromotionJob
@@ -32,7 +32,7 @@ class Command(Program):
     async def work(self):
         there, here = self.world.source.bootstrap, self.world.target.bootstrap
         async with (
-            self.client(BackupAdmin, there, timeout_ms=TIMEOUT_MS) as admin,
+            self.client(MirrorAdmin, there, timeout_ms=TIMEOUT_MS) as admin,
             self.client(TimedTarget, here, timeout_ms=TIMEOUT_MS) as target,
         ):
             source, target.process = PenstockSource(admin), self
