@@ -106,7 +106,7 @@ async def a_record_stays_until_its_letter_is_written_and_no_longer(s):
     await s.create(**AT_ONCE)
     await s.queue("q", dead_letter_topic=DEAD)
     jobs = await s.take("q", 6)
-    with mock.patch.object(queue, "SENDING_PARCELS", 0):
+    with mock.patch.object(queue, "SENDING_LETTER_BATCHES", 0):
         await s.settle("q", [jobs[1], *jobs[3:]], GIVE_UP)
         await s.settle("q", [jobs[0], jobs[2]])
         await s.stays_at(1, "has not finished")

@@ -27,7 +27,13 @@ COMMON = (
     "backups of several pages",
 )
 RARE = ("trims of the state", "waits for replicas", "retried jobs", "purged or vanished")
-OF_RARE_ACTIONS = ("split parcels", "drop of oversized", "retry of delayed", "open jobs beside gaps", "invalid delays")
+OF_RARE_ACTIONS = (
+    "split letter batches",
+    "drop of oversized",
+    "retry of delayed",
+    "open jobs beside gaps",
+    "invalid delays",
+)
 OF_RARE_ACTIONS += ("jobs from letters", "suspects that were given up")
 OF_ORDERS = ("held keys", "jobs that were done late", "keys that waited for a holder")
 OF_PAUSES = ("pauses", "leases that ended in a pause", "done")
@@ -83,10 +89,10 @@ def test_a_backup_that_skips_a_job_between_its_pages_is_caught(monkeypatch):
     ("edit", "invariant"),
     [
         (Edit(QueueCoordinatorCore, "refuse_callers", "call.step > self._committed_steps", "False"), "AnswersAre"),
-        (Edit(Queue, "on_parcel", "repack(parcel, singly=True)", "finish(parcel)"), "NoJobLost"),
+        (Edit(Queue, "on_letter_batch", "repack(letter_batch, singly=True)", "finish(letter_batch)"), "NoJobLost"),
         (Edit(QueueLogTable, "apply_gap", "stored.again_from is None", "False"), "NoJobLost"),
     ],
-    ids=["a refused settlement is confirmed", "a large parcel is dropped", "a gap is passed over"],
+    ids=["a refused settlement is confirmed", "a large letter batch is dropped", "a gap is passed over"],
 )
 def test_a_bug_that_needs_a_rare_action_is_caught(edit, invariant):
     with edit.apply():

@@ -24,7 +24,7 @@ from penstock.node.coordinators.queue.letter_scans import LetterCounter
 from penstock.node.coordinators.queue.letters import DyingJob, content_in, letter_of
 from penstock.node.coordinators.queue.messages import WorkerRequest, WorkerResponse
 from penstock.node.coordinators.queue.partition import QueuePartition
-from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, WorkerCall
+from penstock.node.coordinators.queue.queue import LetterBatchOrder, Queue, WorkerCall
 from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable
@@ -63,7 +63,7 @@ class QueueCoordinatorDependencies:
     check_letters: Callable[[QueueInfo, str, str], None]
     """Raises ACCESS_DENIED unless the queue may write dead letters from the first named topic into the second."""
     publish: Callable[[PublishRequest, bool], Awaitable[object]]
-    """Writes dead letters to their topic. It is told whether they free records (`Parcel.frees_records`)."""
+    """Writes dead letters to their topic. It is told whether they free records (`LetterBatch.frees_records`)."""
     create_letter_topic: Callable[[str], Awaitable[object]]
     """Creates a default dead-letter topic of this name. Returns when this node knows it, also if it existed."""
     raise_level: Callable[[int], Awaitable[object]]
@@ -363,7 +363,7 @@ class QueueCoordinator(BaseCoordinator):
                 self._take_back(call, answer)
         for reply, outcome in step.outcomes:
             reply(outcome)
-        for order in step.parcels:
+        for order in step.letter_batches:
             self._spawn(self._send(order))
         if step.log_start_offset is not None:
             self._log_start_offset = step.log_start_offset
@@ -403,37 +403,37 @@ class QueueCoordinator(BaseCoordinator):
         self.core.on_read(read, result)
         self._plan_step()
 
-    async def _send(self, order: ParcelOrder) -> None:
+    async def _send(self, order: LetterBatchOrder) -> None:
         refusal = None
         try:
             await (self._publish(order) if order.is_addressed else self._create_topic(order))
         except PenstockError as error:
-            # A reused id means that an earlier attempt wrote the parcel, when it had other letters.
+            # A reused id means that an earlier attempt wrote the letter batch, when it had other letters.
             refusal = None if REUSED_REQUEST_ID in error.metadata else error.with_traceback(None)
-        self.core.on_parcel(order, refusal)
+        self.core.on_letter_batch(order, refusal)
         self._plan_step()
 
-    async def _create_topic(self, order: ParcelOrder) -> None:
+    async def _create_topic(self, order: LetterBatchOrder) -> None:
         if name := order.queue.settings.dead_letter_topic:
             raise PenstockError(Reason.UNKNOWN_TOPIC, f"no topic is named {name!r}", {"topic": name})
         await self.dependencies.create_letter_topic(dead_letter_topic_of(order.queue.name, None, order.origin.topic))
 
-    async def _publish(self, order: ParcelOrder) -> None:
-        """Publish a parcel: a batch of dead letters. Its request_id makes a repetition harmless (rule 54)."""
-        parcel, dependencies = order.parcel, self.dependencies
-        contents = await self._contents_of(parcel.source, order.jobs)
-        target = dependencies.image().topics.get(parcel.target_id)
+    async def _publish(self, order: LetterBatchOrder) -> None:
+        """Publish a batch of dead letters. Its request_id makes a repetition harmless (rule 54)."""
+        letter_batch, dependencies = order.letter_batch, self.dependencies
+        contents = await self._contents_of(letter_batch.source, order.jobs)
+        target = dependencies.image().topics.get(letter_batch.target_id)
         if target is None:
             raise PenstockError(Reason.UNKNOWN_TOPIC, "the dead-letter topic was deleted")
         if order.queue.settings.dead_letter_topic:  # a default topic has the rights of its origin
             dependencies.check_letters(order.queue, order.origin.topic, target.name)
         letters = [letter_of(order.origin, job._replace(content=contents.get(job.offset))) for job in order.jobs]
-        request_id = f"queue-{self.partition.key.topic_id.hex()}-{order.queue.queue_id}-{parcel.number.hex()}"
+        request_id = f"queue-{self.partition.key.topic_id.hex()}-{order.queue.queue_id}-{letter_batch.number.hex()}"
         await dependencies.publish(
             PublishRequest(
-                topic=target.name, partition=parcel.target_partition, request_id=request_id, records=letters
+                topic=target.name, partition=letter_batch.target_partition, request_id=request_id, records=letters
             ),
-            parcel.frees_records,
+            letter_batch.frees_records,
         )
 
     async def _contents_of(self, source: QueuePartition, jobs: Sequence[DyingJob]) -> dict[int, JobContent]:

@@ -24,7 +24,7 @@ from penstock.node.coordinators.queue.messages import (
     unknown_queue,
 )
 from penstock.node.coordinators.queue.partition import STEP_CHANGES, CoordinatorContext, QueuePartition
-from penstock.node.coordinators.queue.queue import IDLE_MS, ParcelOrder, Queue, Reply, WorkerCall
+from penstock.node.coordinators.queue.queue import IDLE_MS, LetterBatchOrder, Queue, Reply, WorkerCall
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable, load_queue, write_changes
 from penstock.node.partitions.cleanup.policy import EARLY_SHARE
@@ -98,7 +98,7 @@ class Step(NamedTuple):
     answers: Sequence[tuple[WorkerCall, WorkerResponse | PenstockError]]
     outcomes: Sequence[tuple[Reply, object]]
     """The results of operations, each with its reply callback."""
-    parcels: Sequence[ParcelOrder]
+    letter_batches: Sequence[LetterBatchOrder]
     """The batches of dead letters to publish."""
     log_start_offset: int | None
     """The records below it are no longer needed."""
@@ -196,9 +196,9 @@ class QueueCoordinatorCore:
         """A read has ended."""
         self._later(read.partition, lambda queue: queue.reads.on_read(read, result))
 
-    def on_parcel(self, order: ParcelOrder, error: PenstockError | None) -> None:
+    def on_letter_batch(self, order: LetterBatchOrder, error: PenstockError | None) -> None:
         """A batch of dead letters was published, or refused."""
-        self._later(order.parcel.source, lambda queue: queue.on_parcel(order, error))
+        self._later(order.letter_batch.source, lambda queue: queue.on_letter_batch(order, error))
 
     def _later(self, partition: QueuePartition, action: Callable[[Queue], None]) -> None:
         def run() -> None:
@@ -365,9 +365,9 @@ class QueueCoordinatorCore:
                 self._reads += queue.reads.plan()
         for call in due_calls:
             self.queues[call.request.queue_id].on_waited(call)
-        parcels: list[ParcelOrder] = []
+        letter_batches: list[LetterBatchOrder] = []
         for queue in touched:
-            parcels += queue.parcels_to_send()
+            letter_batches += queue.letter_batches_to_send()
             self._reads += queue.reads.plan()
             queue.end_waits()
             queue.wake_watches()
@@ -378,7 +378,7 @@ class QueueCoordinatorCore:
         self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES  # with a rough overhead per record
         if log_start_offset is not None:
             self._restated_bytes = self._log_bytes
-        step = Step(value, self._reads, self._answers[:], self._outcomes, parcels, log_start_offset)
+        step = Step(value, self._reads, self._answers[:], self._outcomes, letter_batches, log_start_offset)
         self._answers.clear()
         self._reads, self._outcomes = [], []
         return step

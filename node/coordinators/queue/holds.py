@@ -82,7 +82,7 @@ def _jobs_in_letters(queue: Queue) -> int:
     return sum(
         entry.partition.letter_to_read(entry) is not None or entry.partition.topic_id in compacted
         for letter, entry in queue.context.by_letter.items()
-        if entry.parcel is None and letter.topic_id in topics
+        if entry.letter_batch is None and letter.topic_id in topics
     )
 
 

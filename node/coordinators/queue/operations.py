@@ -243,7 +243,7 @@ def purge_retried(below: Sequence[v1.QueueOffset], queue: Queue) -> bool:
     The floor does not apply to those, since a purge leaves the letters below it to a later retry.
     """
     ends = {(one.topic_id, one.partition): one.offset for one in below}
-    retried = (one for one in queue.context.by_letter.values() if one.parcel is None)
+    retried = (one for one in queue.context.by_letter.values() if one.letter_batch is None)
     purged = (one for one in retried if one.offset < ends.get((one.partition.topic_id, one.partition.index), 0))
     entries = list(islice(purged, STEP_CHANGES))
     for entry in entries:
@@ -425,7 +425,7 @@ def retry(piece: RetryPiece, queue: Queue) -> Retried:
     retried, skipped, position = 0, 0, piece.next_offset
     for _, letter, partition in retryable(queue, {piece.dlq: piece.letters}):
         entry = None if partition is None else partition.entries.get(letter.offset)
-        if retried >= piece.most or queue.context.is_full or (entry is not None and entry.parcel is not None):
+        if retried >= piece.most or queue.context.is_full or (entry is not None and entry.letter_batch is not None):
             position = letter.letter_offset
             break
         if partition is None or entry is not None:
@@ -560,7 +560,7 @@ def _open_job(letters_id: bytes, entry: Entry) -> v1.OpenJob:
         due_ms=entry.due_ms,
         key_hash=entry.key_hash,
         append_time_ms=entry.append_time_ms,
-        give_up_reason=None if entry.parcel is None else entry.reason,
+        give_up_reason=None if entry.letter_batch is None else entry.reason,
     )
     if entry.letter is not None and entry.letter.topic_id == letters_id:
         job.letter.partition, job.letter.offset = entry.letter[1:]

@@ -67,8 +67,8 @@ CACHED_BYTES = 200
 """The memory overhead of a cached job, on top of its size."""
 LISTED_OFFSETS = 100
 """A key with more open offsets gets a deque. A list is smaller, but shifts all items when the first is removed."""
-PARCEL_RECORDS = 100
-PARCEL_BYTES = 256 * 1024
+LETTER_BATCH_RECORDS = 100
+LETTER_BATCH_BYTES = 256 * 1024
 LETTER_BYTES = 1024
 """A dead letter is at most this much larger than its record and its reason."""
 ROOM_FACTOR = 10
@@ -103,7 +103,7 @@ class Lease(NamedTuple):
     duration_ms: int
 
 
-class Parcel:
+class LetterBatch:
     """Records of one partition whose dead letters are published as one batch. It never grows after its step."""
 
     __slots__ = (
@@ -127,7 +127,7 @@ class Parcel:
         self.entries: list[Entry] = []
         self.size = 0
         self.is_oversized = False
-        """Whether the parcel has a single record, and its last attempt was refused as too large."""
+        """Whether the letter batch has a single record, and its last attempt was refused as too large."""
         self.lacks_room = False
         """Whether its last attempt was refused for a full disk or a quota."""
         self.frees_records = False
@@ -174,9 +174,9 @@ class Entry:
     is_dated: bool = False
     """Whether the wall time was known when the back-off began, so the next coordinator may trust `due_ms` (rule 52)."""
     lease: Lease | None = None
-    parcel: Parcel | None = None
+    letter_batch: LetterBatch | None = None
     reason: str = ""
-    """Why the job was given up, if it is in a parcel."""
+    """Why the job was given up, if it is in a letter batch."""
     timer_ms: int = 0
     """If leased: when the lease ends (0 until its step is committed). If waiting: when the job is due (0 if now)."""
 
@@ -228,7 +228,7 @@ class CoordinatorContext:
         self._counter = 0
 
     def new_number(self) -> bytes:
-        """Return a number for a lease or a parcel."""
+        """Return a number for a lease or a letter batch."""
         self._counter += 1
         return NUMBER.pack(self.leader_epoch, self._counter)
 
@@ -268,8 +268,8 @@ class QueueContext:
         """The partitions that may need a read."""
         self.to_sweep: dict[QueuePartition, None] = {}
         """The partitions that may have waiting entries below their floor or log start."""
-        self.parcels: dict[Parcel, None] = {}
-        self.unsent: dict[Parcel, None] = {}  # the parcels that wait to be published
+        self.letter_batches: dict[LetterBatch, None] = {}
+        self.unsent: dict[LetterBatch, None] = {}  # the letter batches that wait to be published
         self.by_letter: dict[LetterPlace, Entry] = {}
         """The entries that have a `letter`."""
         self.failing: dict[Entry, None] = {}
@@ -341,8 +341,8 @@ class QueuePartition:
         """The open offsets of each key, ascending."""
         self._leased_keys: set[int] = set()
         self._stale: list[int] = []  # the offsets that `sweep` has still to look at
-        self._parcel: Parcel | None = None
-        """This step's parcel, which still accepts records."""
+        self._letter_batch: LetterBatch | None = None
+        """This step's letter batch, which still accepts records."""
         # The records that were read from the partition:
         self._contents: dict[int, JobContent] = {}
         self.ahead: deque[JobContent] = deque()
@@ -393,7 +393,7 @@ class QueuePartition:
 
     def _finish_late(self, entry: Entry) -> int:
         """Count a DONE for an earlier delivery, and return its result (rule 49)."""
-        if entry.parcel is not None:  # its letter may be written already
+        if entry.letter_batch is not None:  # its letter may be written already
             return LOST
         if entry.is_done:
             return GONE
@@ -503,7 +503,7 @@ class QueuePartition:
 
     def _enter(self, entry: Entry) -> None:
         """Count an entry in its state, and set its timer."""
-        if entry.key_hash and entry.parcel is None and entry.failures >= DEFAULT_MAX_DELIVERIES:
+        if entry.key_hash and entry.letter_batch is None and entry.failures >= DEFAULT_MAX_DELIVERIES:
             self.queue.failing[entry] = None
         if entry.lease is not None:
             self.leased[entry.offset] = entry
@@ -511,7 +511,7 @@ class QueuePartition:
                 self._leased_keys.add(entry.key_hash)
             self.queue.suspects.hold(entry, entry.lease.worker)
             self._start(entry)
-        elif entry.parcel is not None:
+        elif entry.letter_batch is not None:
             self.dying += 1
             self.queue.dying += 1
         else:
@@ -536,14 +536,14 @@ class QueuePartition:
             self._leased_keys.discard(entry.key_hash)
             self.queue.suspects.release(entry, entry.lease.worker)
             self._coordinator.leases.remove(entry, entry.timer_ms)
-        elif entry.parcel is not None:
+        elif entry.letter_batch is not None:
             self.dying -= 1
             self.queue.dying -= 1
         else:
             self.put_back -= entry.deliveries + entry.lost > 0
             if entry.timer_ms:
                 self._end_delay(entry)
-        entry.lease, entry.parcel, entry.timer_ms, entry.due_ms, entry.backoff_ms = None, None, 0, 0, 0
+        entry.lease, entry.letter_batch, entry.timer_ms, entry.due_ms, entry.backoff_ms = None, None, 0, 0, 0
 
     def _start(self, entry: Entry) -> None:
         """Start a lease when this step is committed. The entry is written even if the lease only restarts (rule 47)."""
@@ -608,7 +608,7 @@ class QueuePartition:
 
     def on_written(self) -> None:
         """All changes are in the batch of this step."""
-        self.changed, self.is_cleared, self._parcel = {}, False, None
+        self.changed, self.is_cleared, self._letter_batch = {}, False, None
 
     # ---- delivering
 
@@ -655,7 +655,7 @@ class QueuePartition:
 
     def _may_give(self, entry: Entry) -> bool:
         """Whether an entry can be leased now. In an ordered queue, only the first of a key, and one at a time."""
-        if entry.lease is not None or entry.parcel is not None or entry.timer_ms or self._is_stale(entry):
+        if entry.lease is not None or entry.letter_batch is not None or entry.timer_ms or self._is_stale(entry):
             return False
         hashed = entry.key_hash
         return not hashed or (self._keys[hashed][0] == entry.offset and hashed not in self._leased_keys)  # rule 51
@@ -663,8 +663,14 @@ class QueuePartition:
     def state_of(self, entry: Entry) -> str:
         """Return an entry's state as it is shown to operators."""
         waiting = "delayed" if entry.timer_ms else "waiting" if self._may_give(entry) else "blocked"
-        if entry.parcel is not None:
-            return "oversized" if entry.parcel.is_oversized else "refused" if entry.parcel.lacks_room else "dying"
+        if entry.letter_batch is not None:
+            return (
+                "oversized"
+                if entry.letter_batch.is_oversized
+                else "refused"
+                if entry.letter_batch.lacks_room
+                else "dying"
+            )
         return "leased" if entry.lease else waiting
 
     def _offer(self, entry: Entry) -> None:
@@ -781,7 +787,7 @@ class QueuePartition:
     # ---- giving up
 
     def give_up(self, entry: Entry, reason: str) -> None:
-        """Put an open record into a parcel."""
+        """Put an open record into a letter batch."""
         self.totals[Total.GIVEN_UP] += 1
         entry.reason = reason
         self._pack(entry)
@@ -792,52 +798,56 @@ class QueuePartition:
         if content.due_ms == INVALID_DUE_MS:
             self.give_up(entry, invalid_delay_of(content))
 
-    def _pack(self, entry: Entry, most_records: int = PARCEL_RECORDS) -> None:
-        parcel, image, target = self._parcel, self._coordinator.image, self.queue.letter_topic(self.topic_id)
-        most_bytes = PARCEL_BYTES if target is None else min(PARCEL_BYTES, target.config.max_batch_bytes)
+    def _pack(self, entry: Entry, most_records: int = LETTER_BATCH_RECORDS) -> None:
+        letter_batch, image, target = (
+            self._letter_batch,
+            self._coordinator.image,
+            self.queue.letter_topic(self.topic_id),
+        )
+        most_bytes = LETTER_BATCH_BYTES if target is None else min(LETTER_BATCH_BYTES, target.config.max_batch_bytes)
         size = entry.size + len(entry.reason.encode()) + LETTER_BYTES
-        if parcel is None or len(parcel.entries) >= most_records or parcel.size + size > most_bytes:
+        if letter_batch is None or len(letter_batch.entries) >= most_records or letter_batch.size + size > most_bytes:
             address = (b"", 0) if target is None else (target.topic_id, writable_from(image, target, self.index))
-            parcel = self._parcel = Parcel(self._coordinator.new_number(), self, *address)
-            self.queue.parcels[parcel] = self.queue.unsent[parcel] = None
+            letter_batch = self._letter_batch = LetterBatch(self._coordinator.new_number(), self, *address)
+            self.queue.letter_batches[letter_batch] = self.queue.unsent[letter_batch] = None
         self._leave(entry)
-        entry.parcel = parcel
-        parcel.entries.append(entry)
-        parcel.size += size
+        entry.letter_batch = letter_batch
+        letter_batch.entries.append(entry)
+        letter_batch.size += size
         self._enter(entry)
         self._note(entry.offset)
 
-    def repack(self, parcel: Parcel, *, singly: bool = False) -> None:
-        """Give the records of a parcel a new number and address. A letter that was written may be written again."""
-        for entry in self._unpack(parcel):
-            self._pack(entry, 1 if singly else PARCEL_RECORDS)
+    def repack(self, letter_batch: LetterBatch, *, singly: bool = False) -> None:
+        """Give the records of a letter batch a new number and address. A written letter may be written again."""
+        for entry in self._unpack(letter_batch):
+            self._pack(entry, 1 if singly else LETTER_BATCH_RECORDS)
 
-    def finish(self, parcel: Parcel) -> None:
-        """The letters of a parcel are committed (rule 54)."""
-        for entry in self._unpack(parcel):
+    def finish(self, letter_batch: LetterBatch) -> None:
+        """The letters of a letter batch are committed (rule 54)."""
+        for entry in self._unpack(letter_batch):
             self._drop(entry)
 
-    def _unpack(self, parcel: Parcel) -> list[Entry]:
-        del self.queue.parcels[parcel]
-        self.queue.unsent.pop(parcel, None)
-        self.close_parcel(parcel)
-        return [entry for entry in parcel.entries if entry.parcel is parcel]
+    def _unpack(self, letter_batch: LetterBatch) -> list[Entry]:
+        del self.queue.letter_batches[letter_batch]
+        self.queue.unsent.pop(letter_batch, None)
+        self.close_letter_batch(letter_batch)
+        return [entry for entry in letter_batch.entries if entry.letter_batch is letter_batch]
 
-    def mark_freeing_parcel(self) -> Parcel | None:
-        """Mark and return the parcel without room that keeps this partition's records from being deleted, if any."""
+    def mark_freeing_letter_batch(self) -> LetterBatch | None:
+        """Mark and return any letter batch without room that keeps this partition's records from being deleted."""
         topic = self._coordinator.image.topics.get(self.topic_id)
         if topic is None or not topic.config.deletes_finished or not self.dying:
             return None
-        parcel = self.entries[min(self.entries)].parcel
-        if parcel is None or not parcel.lacks_room:
+        letter_batch = self.entries[min(self.entries)].letter_batch
+        if letter_batch is None or not letter_batch.lacks_room:
             return None
-        parcel.frees_records = True
-        return parcel
+        letter_batch.frees_records = True
+        return letter_batch
 
-    def close_parcel(self, parcel: Parcel) -> None:
-        """Put no further record into a parcel."""
-        if parcel is self._parcel:
-            self._parcel = None
+    def close_letter_batch(self, letter_batch: LetterBatch) -> None:
+        """Put no further record into a letter batch."""
+        if letter_batch is self._letter_batch:
+            self._letter_batch = None
 
     def content_of(self, offset: int) -> JobContent | None:
         """Return the content of an open record, if it is cached."""
@@ -921,14 +931,14 @@ class QueuePartition:
     # ---- records that are removed without a settlement
 
     def cancel(self, entry: Entry) -> None:
-        """An operator drops a job. One that is dying has a parcel that was refused, and was counted as given up."""
-        parcel = entry.parcel
-        self.totals[Total.PURGED] += parcel is None and not entry.is_done
+        """An operator drops a job. A dying one is in a refused letter batch, and was counted as given up."""
+        letter_batch = entry.letter_batch
+        self.totals[Total.PURGED] += letter_batch is None and not entry.is_done
         self._drop(entry)
-        if parcel is not None:
-            parcel.entries.remove(entry)
-            if not parcel.entries:
-                self._unpack(parcel)
+        if letter_batch is not None:
+            letter_batch.entries.remove(entry)
+            if not letter_batch.entries:
+                self._unpack(letter_batch)
 
     def purge(self, offset: int) -> int:
         """Stop delivering jobs below an offset. Return how many wait there, with those for `purge_retried`."""
@@ -950,7 +960,7 @@ class QueuePartition:
     def waiting_below(self, offset: int) -> int:
         """Return how many jobs below an offset are waiting. Records from the cursor on are counted by offsets."""
         waiting = sum(
-            entry.offset < offset and entry.lease is None and entry.parcel is None and not self._is_stale(entry)
+            entry.offset < offset and entry.lease is None and entry.letter_batch is None and not self._is_stale(entry)
             for entry in self.entries.values()
         )
         return waiting + max(0, offset - max(self.cursor, self.lowest_offset))
@@ -988,7 +998,7 @@ class QueuePartition:
             self._stale = sorted((offset for offset in self.entries if offset < lowest), reverse=True)
         while self._stale and self._coordinator.changes < STEP_CHANGES:
             entry = self.entries.get(self._stale.pop())
-            if entry is not None and entry.lease is None and entry.parcel is None and self._is_stale(entry):
+            if entry is not None and entry.lease is None and entry.letter_batch is None and self._is_stale(entry):
                 self._discard(entry)
         return not self._stale
 
@@ -999,12 +1009,12 @@ class QueuePartition:
         read will tell.
         """
         lost = [entry for entry in self.entries.values() if entry.offset >= end_offset]
-        parcels = {entry.parcel: None for entry in lost if entry.parcel is not None}
+        letter_batches = {entry.letter_batch: None for entry in lost if entry.letter_batch is not None}
         for entry in lost:
-            self.totals[Total.VANISHED] += entry.parcel is None and not entry.is_done
+            self.totals[Total.VANISHED] += entry.letter_batch is None and not entry.is_done
             self._drop(entry)
-        for parcel in parcels:
-            self.repack(parcel)
+        for letter_batch in letter_batches:
+            self.repack(letter_batch)
         self.floor, self.log_start_offset = min(self.floor, end_offset), min(self.log_start_offset, end_offset)
         if end_offset <= self.cursor:
             self.cursor, self.cursor_epoch = end_offset, self.cursor_epoch if last_epoch is None else last_epoch
@@ -1020,8 +1030,8 @@ class QueuePartition:
 
     def clear(self, cursor: int = LOG_START, floor: int = 0) -> None:
         """Begin anew at an offset, without entries and totals."""
-        for parcel in [parcel for parcel in self.queue.parcels if parcel.source is self]:
-            self._unpack(parcel)
+        for letter_batch in [letter_batch for letter_batch in self.queue.letter_batches if letter_batch.source is self]:
+            self._unpack(letter_batch)
         for entry in self.entries.values():
             self._leave(entry)
             if entry.letter is not None:

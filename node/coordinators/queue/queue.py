@@ -1,10 +1,10 @@
 """One queue (Kafka's share group) at its coordinator: its topics, waiting workers and unsent dead letters. Pure.
 
-Workers take records as jobs, and settle (acknowledge) them. A "parcel" is a batch of dead letters. A "step" is one
-round of `core`, whose changes are one log write. A queue "starts in" or "meets" a topic when it first reads it. A
+Workers take records as jobs, and settle (acknowledge) them. A "letter batch" holds dead letters. A "step" is
+one round of `core`, whose changes are one log write. A queue "starts in" or "meets" a topic when it first reads it. A
 partition's "cursor" is its next offset to hand out. A call "yields" when it stops waiting early, because partitions
-that it did not ask for have jobs. A "watch" is a call that takes no jobs, and only waits until there are some.
-Dicts with None values are ordered sets.
+that it did not ask for have jobs. A "watch" is a call that takes no jobs, and only waits until there are some. Dicts
+with None values are ordered sets.
 
 Rule numbers refer to docs/internals/replication-rules.md.
 """
@@ -31,7 +31,7 @@ from penstock.node.coordinators.queue.partition import (
     Delivery,
     Entry,
     Lease,
-    Parcel,
+    LetterBatch,
     QueueContext,
     QueuePartition,
 )
@@ -61,10 +61,10 @@ WAKE_MS = 50
 WAITING_CALLS = 10_000
 IDLE_SELECTIONS = 100
 """Above this number, selections for which no call waits are dropped."""
-SENDING_PARCELS = 8
-"""The maximum number of parcels that one queue publishes at a time."""
-PARCEL_PAUSE_MS = 1_000
-"""The pause between attempts to publish a refused parcel."""
+SENDING_LETTER_BATCHES = 8
+"""The maximum number of letter batches that one queue publishes at a time."""
+LETTER_BATCH_PAUSE_MS = 1_000
+"""The pause between attempts to publish a refused letter batch."""
 EXPIRY_SHARE = 0.75
 """A paused queue warns when a job has had this share of its topic's `retention_ms`."""
 FORGOTTEN_MS = 4 * 86_400_000
@@ -136,15 +136,15 @@ class QueueTopic(NamedTuple):
     """The id by which dead letters refer to the topic. See LetterOrigin."""
 
 
-class ParcelOrder(NamedTuple):
-    """A parcel for the shell to publish, once the step that returns it is committed (rule 54)."""
+class LetterBatchOrder(NamedTuple):
+    """A letter batch for the shell to publish, once the step that returns it is committed (rule 54)."""
 
-    parcel: Parcel
+    letter_batch: LetterBatch
     queue: QueueInfo
     origin: LetterOrigin
     jobs: Sequence[DyingJob]
     is_addressed: bool = True
-    """False if the parcel has no topic. Then nothing is published, but a default topic is created."""
+    """False if the letter batch has no topic. Then nothing is published, but a default topic is created."""
 
 
 class Queue:
@@ -185,9 +185,9 @@ class Queue:
         self._watched: dict[Selection, None] = {}  # the selections with watches
         self._deferred: dict[WorkerCall, None] = {}  # the calls that only wait for DEFER_MS
         self._waiting = 0  # the number of waiting calls and watches
-        self._sending = 0  # the number of parcels being published
-        self._refused: dict[Parcel, int] = {}
-        """The refused parcels, each with the time of its next attempt."""
+        self._sending = 0  # the number of letter batches being published
+        self._refused: dict[LetterBatch, int] = {}
+        """The refused letter batches, each with the time of its next attempt."""
         self.dead_letter_error: PenstockError | None = None
 
     @property
@@ -555,7 +555,7 @@ class Queue:
     def has_work(self) -> bool:
         """Whether another step has work even if nothing arrives. Each phase of a step may leave some."""
         context = self.context
-        if context.to_sweep or (context.unsent and self._sending < SENDING_PARCELS):
+        if context.to_sweep or (context.unsent and self._sending < SENDING_LETTER_BATCHES):
             return True
         if not self._awaited or self.info.settings.paused:
             return False
@@ -763,7 +763,7 @@ class Queue:
             first.timer_ms = self._waits.add(first, min(selection.wake_ms, first.arrived_ms + first.request.wait_ms))
 
     def tick(self) -> None:
-        """Forget idle workers and selections, and allow refused parcels to be sent again."""
+        """Forget idle workers and selections, and allow refused letter batches to be sent again."""
         now_ms = self._coordinator.now_ms
         self.workers = {worker: seen_ms for worker, seen_ms in self.workers.items() if now_ms - seen_ms < IDLE_MS}
         self.context.suspects.forget_all_but(self.workers)
@@ -774,15 +774,15 @@ class Queue:
             if not (selection.waiting or selection.watches) and now_ms - selection.used_ms >= IDLE_MS:
                 self._drop_selection(key)
         # Where room is scarce, only the letters of a partition's lowest jobs let its records go.
-        for source in {parcel.source for parcel, due_ms in self._refused.items() if due_ms <= now_ms}:
-            source.mark_freeing_parcel()
-        for parcel, due_ms in sorted(self._refused.items(), key=lambda row: _lowest_offset(row[0])):
-            if parcel not in self.context.parcels:
-                del self._refused[parcel]
+        for source in {letter_batch.source for letter_batch, due_ms in self._refused.items() if due_ms <= now_ms}:
+            source.mark_freeing_letter_batch()
+        for letter_batch, due_ms in sorted(self._refused.items(), key=lambda row: _lowest_offset(row[0])):
+            if letter_batch not in self.context.letter_batches:
+                del self._refused[letter_batch]
             elif due_ms <= now_ms:
-                del self._refused[parcel]
-                self.context.unsent[parcel] = None
-        if not self.context.parcels:
+                del self._refused[letter_batch]
+                self.context.unsent[letter_batch] = None
+        if not self.context.letter_batches:
             self.dead_letter_error = None
 
     @property
@@ -792,64 +792,66 @@ class Queue:
 
     # ---- dead letters
 
-    def parcels_to_send(self) -> list[ParcelOrder]:
-        """Return the parcels to publish next. One whose queue has another dead-letter topic now is readdressed."""
+    def letter_batches_to_send(self) -> list[LetterBatchOrder]:
+        """Return the letter batches to publish next. One is readdressed if the dead-letter topic has changed."""
         context, orders = self.context, []
-        while context.unsent and self._sending < SENDING_PARCELS and self._coordinator.changes < 3 * STEP_CHANGES:
-            parcel = next(iter(context.unsent))
-            target = context.letter_topic(parcel.source.topic_id)
+        while (
+            context.unsent and self._sending < SENDING_LETTER_BATCHES and self._coordinator.changes < 3 * STEP_CHANGES
+        ):
+            letter_batch = next(iter(context.unsent))
+            target = context.letter_topic(letter_batch.source.topic_id)
             # Letters leave a topic that the queue has left: no retry would find them there, and it may refuse them.
-            is_addressed = target is not None and target.topic_id == parcel.target_id
+            is_addressed = target is not None and target.topic_id == letter_batch.target_id
             if target is not None and not is_addressed:
-                parcel.source.repack(parcel)
+                letter_batch.source.repack(letter_batch)
                 continue
-            del context.unsent[parcel]
+            del context.unsent[letter_batch]
             self._sending += 1
-            orders.append(self._order(parcel)._replace(is_addressed=is_addressed))
+            orders.append(self._order(letter_batch)._replace(is_addressed=is_addressed))
         return orders
 
-    def _order(self, parcel: Parcel) -> ParcelOrder:
-        source = parcel.source
-        source.close_parcel(parcel)
+    def _order(self, letter_batch: LetterBatch) -> LetterBatchOrder:
+        source = letter_batch.source
+        source.close_letter_batch(letter_batch)
         name = self._coordinator.image.topics[source.topic_id].name
         origin = LetterOrigin(self.info.name, name, self.topics[name].source, source.index)
-        entries = sorted(parcel.entries, key=lambda entry: entry.offset)
+        entries = sorted(letter_batch.entries, key=lambda entry: entry.offset)
         jobs = [
             DyingJob(one.offset, one.deliveries + one.lost, one.reason, source.content_of(one.offset), one.letter)
             for one in entries
         ]
-        return ParcelOrder(parcel, self.info, origin, jobs)
+        return LetterBatchOrder(letter_batch, self.info, origin, jobs)
 
-    def on_parcel(self, order: ParcelOrder, error: PenstockError | None) -> None:
-        """The letters of a parcel are committed or were refused, or their topic was created."""
-        self._sending, parcel = self._sending - 1, order.parcel
-        if parcel not in self.context.parcels:
+    def on_letter_batch(self, order: LetterBatchOrder, error: PenstockError | None) -> None:
+        """The letters of a letter batch are committed or were refused, or their topic was created."""
+        self._sending, letter_batch = self._sending - 1, order.letter_batch
+        if letter_batch not in self.context.letter_batches:
             return
         if error is None and not order.is_addressed:
-            self.context.unsent[parcel] = None
+            self.context.unsent[letter_batch] = None
             return
-        parcel.is_oversized = error is not None and error.reason is Reason.RECORD_TOO_LARGE
-        parcel.lacks_room = error is not None and error.reason is Reason.STORE_FULL
-        if parcel.is_oversized and len(parcel.entries) > 1:  # no repetition would fit either (rule 54)
-            parcel.source.repack(parcel, singly=True)
+        letter_batch.is_oversized = error is not None and error.reason is Reason.RECORD_TOO_LARGE
+        letter_batch.lacks_room = error is not None and error.reason is Reason.STORE_FULL
+        if letter_batch.is_oversized and len(letter_batch.entries) > 1:  # no repetition would fit either (rule 54)
+            letter_batch.source.repack(letter_batch, singly=True)
             return
         if error is not None:
-            self._refuse(parcel, error)
+            self._refuse(letter_batch, error)
             return
-        parcel.source.finish(parcel)
+        letter_batch.source.finish(letter_batch)
         if not self._refused:
             self.dead_letter_error = None
-        elif parcel.frees_records and (following := parcel.source.mark_freeing_parcel()) is not None:
+        elif letter_batch.frees_records and (following := letter_batch.source.mark_freeing_letter_batch()) is not None:
             self._send_first(following)
 
-    def _send_first(self, parcel: Parcel) -> None:
-        """End the wait of a parcel, unless it is being published."""
-        if self._refused.pop(parcel, None) is not None or parcel in self.context.unsent:
-            self.context.unsent = {parcel: None} | self.context.unsent
+    def _send_first(self, letter_batch: LetterBatch) -> None:
+        """End the wait of a letter batch, unless it is being published."""
+        if self._refused.pop(letter_batch, None) is not None or letter_batch in self.context.unsent:
+            self.context.unsent = {letter_batch: None} | self.context.unsent
 
-    def _refuse(self, parcel: Parcel, error: PenstockError) -> None:
+    def _refuse(self, letter_batch: LetterBatch, error: PenstockError) -> None:
         self.dead_letter_error = error
-        self._refused[parcel] = self._coordinator.now_ms + PARCEL_PAUSE_MS
+        self._refused[letter_batch] = self._coordinator.now_ms + LETTER_BATCH_PAUSE_MS
 
 
 def _longest_wait_ms(config: TopicConfig) -> int | None:
@@ -873,8 +875,8 @@ def _due_since_ms(partition: QueuePartition) -> int | None:
     return None if partition.is_full and partition.delayed else partition.oldest_ms(None)
 
 
-def _lowest_offset(parcel: Parcel) -> int:
-    return min((entry.offset for entry in parcel.entries), default=0)
+def _lowest_offset(letter_batch: LetterBatch) -> int:
+    return min((entry.offset for entry in letter_batch.entries), default=0)
 
 
 def _first_place(partition: QueuePartition) -> list[Place]:

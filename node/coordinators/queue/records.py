@@ -4,7 +4,7 @@ A record holds absolute values, never differences. So a replay may start at any 
 written again, and gives the same result (rule 55 of docs/internals/replication-rules.md).
 
 A partition's "cursor" is the next offset to hand out, and its "floor" the offset of the last purge. An "entry" is the
-state of an open job: one below the cursor that is not finished. A "parcel" is a batch of dead letters. A job is
+state of an open job: one below the cursor that is not finished. A "letter batch" holds dead letters. A job is
 a "suspect" if its worker died, since it may be what crashes workers.
 """
 
@@ -15,14 +15,14 @@ from typing import NamedTuple
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.queue.letters import LetterPlace
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, Parcel, QueuePartition
+from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, LetterBatch, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
 type _Late = tuple[bytes, tuple[str, ...], bool]
 """What a late DONE needs: `Entry.first_lease`, `lost_by` and `is_done`."""
 type _Troubles = tuple[bool, bool, int, int, int, int, int, bool, str, TopicPartition | None, _Late]
-type _Alike = tuple[int, Lease | None, Parcel | None, _Troubles]
+type _Alike = tuple[int, Lease | None, LetterBatch | None, _Troubles]
 """The state by which entries are grouped in a record, so that it is written once for each group."""
 _NO_TROUBLES: _Troubles = (False, False, 0, 0, 0, 0, 0, False, "", None, (b"", (), False))
 
@@ -69,10 +69,10 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
                 None if entry.letter is None else entry.letter[:2],
                 (entry.first_lease, entry.lost_by, entry.is_done),
             )
-            by_state.setdefault((entry.deliveries, entry.lease, entry.parcel, troubles), []).append(entry)
+            by_state.setdefault((entry.deliveries, entry.lease, entry.letter_batch, troubles), []).append(entry)
     written.gone.extend(gone)
     is_ordered, add_group = partition.is_ordered, written.entries.add
-    for (deliveries, lease, parcel, troubles), entries in by_state.items():
+    for (deliveries, lease, letter_batch, troubles), entries in by_state.items():
         group = add_group(deliveries=deliveries)
         if troubles != _NO_TROUBLES:  # most jobs have none, and each field takes time
             _write_troubles(entries, group)
@@ -84,9 +84,9 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
         if lease is not None:
             stored = group.lease
             stored.number, stored.worker, stored.duration_ms = lease
-        if parcel is not None:
-            group.parcel.number, group.parcel.topic_id = parcel.number, parcel.target_id
-            group.parcel.partition = parcel.target_partition
+        if letter_batch is not None:
+            group.parcel.number, group.parcel.topic_id = letter_batch.number, letter_batch.target_id
+            group.parcel.partition = letter_batch.target_partition
 
 
 def _write_troubles(entries: list[Entry], group: pb.QueueLogEntries) -> None:
@@ -113,8 +113,8 @@ class SharedEntryState(NamedTuple):
     is_suspect: bool
     due_ms: int
     lease: Lease | None
-    parcel: tuple[bytes, bytes, int] | None
-    """The parcel's number, and the topic id and partition of its target."""
+    letter_batch: tuple[bytes, bytes, int] | None
+    """The letter batch's number, and the topic id and partition of its target."""
     reason: str
     backoff: tuple[int, bool]
     """The length of the back-off, and whether the wall time was known when it began (`Entry.is_dated`)."""
@@ -213,14 +213,14 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
     for offset in written.gone:
         stored.entries.pop(offset, None)
     for group in written.entries:
-        lease, parcel = group.lease, group.parcel
+        lease, letter_batch = group.lease, group.parcel
         state = SharedEntryState(
             group.deliveries,
             group.has_expired,
             group.suspect,
             group.due_ms,
             Lease(lease.number, lease.worker, lease.duration_ms) if lease.number else None,
-            (parcel.number, parcel.topic_id, parcel.partition) if parcel.number else None,
+            (letter_batch.number, letter_batch.topic_id, letter_batch.partition) if letter_batch.number else None,
             group.reason,
             (group.backoff_ms, group.is_dated),
             group.lost_deliveries,
@@ -248,7 +248,7 @@ LOADED_ENTRIES = 5_000
 def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Iterator[None]:
     """Move the replayed state into a new queue, emptying `stored`. Yields periodically, so that other tasks can run.
 
-    Topics that the metadata lacks were deleted. Leases continue (rule 48), and parcels keep their numbers
+    Topics that the metadata lacks were deleted. Leases continue (rule 48), and letter batches keep their numbers
     (rule 54).
     """
     queue.topics, queue.retried = stored.topics, stored.retried
@@ -285,7 +285,7 @@ def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Itera
 
 
 def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Iterator[None]:
-    context, parcels = partition.queue, dict[bytes, Parcel]()
+    context, letter_batches = partition.queue, dict[bytes, LetterBatch]()
     partition.cursor = partition.read_offset = stored.cursor
     partition.cursor_epoch = partition.read_epoch = stored.cursor_epoch
     partition.floor, partition.log_start_offset = stored.floor, stored.log_start_offset
@@ -299,11 +299,13 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
         entry.lost, entry.limit, entry.turn, entry.first_lease, entry.lost_by, entry.is_done = state[8:14]
         entry.letter = state.letter
         if address is not None:
-            if address[0] not in parcels:
-                parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])
-                context.parcels[parcel] = context.unsent[parcel] = None  # the queue uses these as ordered sets
-            entry.parcel = parcels[address[0]]
-            entry.parcel.entries.append(entry)
+            if address[0] not in letter_batches:
+                letter_batch = letter_batches[address[0]] = LetterBatch(address[0], partition, address[1], address[2])
+                context.letter_batches[letter_batch] = context.unsent[letter_batch] = (
+                    None  # the queue uses these as ordered sets
+                )
+            entry.letter_batch = letter_batches[address[0]]
+            entry.letter_batch.entries.append(entry)
         partition.add(entry)
         if not count % LOADED_ENTRIES:
             partition.on_written()

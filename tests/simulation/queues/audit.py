@@ -36,7 +36,7 @@ class Open(NamedTuple):
     due_ms: int
     lease: bytes
     worker: str
-    parcel: bytes
+    letter_batch: bytes
     target: bytes
     lost: int
     is_suspect: bool
@@ -189,8 +189,8 @@ class Audit:
         return self.account(int.from_bytes(source[:8]), source[-16:], int(told["partition"])), int(told["offset"])
 
     def on_too_large(self, target, letters, *, is_written):
-        """Rule 54: a topic has refused a parcel as too large. `is_written`: another attempt got through."""
-        self.facts["split parcels"] += len(letters) > 1
+        """Rule 54: a topic has refused a letter batch as too large. `is_written`: another attempt got through."""
+        self.facts["split letter batches"] += len(letters) > 1
         for letter in letters:
             account, offset = self._origin((one.key, one.value) for one in letter.headers)
             if len(letters) == 1:
@@ -204,7 +204,7 @@ class Audit:
         self._retried[key[:2]] += 1
         self.facts["letters"] += 1
         if offset >= account.cut_at or (account.cut_at < NEVER and self._owed[key]):
-            return  # what is left of a parcel gets a new number
+            return  # what is left of a letter batch gets a new number
         if self._letters[key] > self._owed[key] + self._excused[key]:
             self.breach("OneLetter", f"{account}: letter {self._letters[key]} of {offset}, {self._owed[key]} are due")
         record = account.records.jobs[offset]
@@ -291,10 +291,16 @@ class Audit:
         before, former = dict(account.entries), account.cursor
         changed = dict.fromkeys(written.gone)
         for group in written.entries:
-            lease, parcel = group.lease, group.parcel
+            lease, letter_batch = group.lease, group.parcel
             state = group.deliveries, group.has_expired, group.due_ms, lease.number, lease.worker
             entry = Open(
-                *state, parcel.number, parcel.topic_id, group.lost_deliveries, group.suspect, group.is_done, None
+                *state,
+                letter_batch.number,
+                letter_batch.topic_id,
+                group.lost_deliveries,
+                group.suspect,
+                group.is_done,
+                None,
             )
             changed |= dict.fromkeys(group.offsets, entry)
             for offset, at in zip(group.offsets, group.letters.offsets, strict=False):
@@ -355,7 +361,10 @@ class Audit:
         if old is not None and old.lease and (new is None or new.lease != old.lease):
             self._end_lease(account, offset, old)
         is_retried = (
-            old and new and old.parcel and (not new.parcel or new.letter != old.letter or _all(new) < _all(old))
+            old
+            and new
+            and old.letter_batch
+            and (not new.letter_batch or new.letter != old.letter or _all(new) < _all(old))
         )
         if old is not None and (new is None or is_retried):
             self._close(account, offset, old)
@@ -371,14 +380,14 @@ class Audit:
         self._count(account, offset, old, new)
         if old is not None and new.key_hash and _holds_keys(settings):
             self._check_held(account, offset, old, new)
-        if old is not None and old.parcel and old.target != new.target:
+        if old is not None and old.letter_batch and old.target != new.target:
             key = str(account), offset, old.target
             self._moved[key] += self._letters[key] + self._moved[key] < self._owed[key]
-        if new.parcel and (old is None or not old.parcel or old.target != new.target):
+        if new.letter_batch and (old is None or not old.letter_batch or old.target != new.target):
             self._owed[str(account), offset, new.target] += 1
             is_invalid = is_new and offset in account.records.jobs and account.records.jobs[offset].due_ms is None
             self.facts["invalid delays"] += is_invalid
-            if not (is_invalid or (old and old.parcel) or self._is_given_up(account, offset, old, settings)):
+            if not (is_invalid or (old and old.letter_batch) or self._is_given_up(account, offset, old, settings)):
                 self.breach("NoJobLost", f"{account}: {offset} is given up without a cause, after {old}")
 
     def _is_done_late(self, account, offset, old):
@@ -398,7 +407,7 @@ class Audit:
     def _check_held(self, account, offset, old, new):
         """Rule 51: a job that fails beyond the default number of attempts has a delay."""
         attempts = new.deliveries - bool(new.lease)
-        if old.lease and old.lease != new.lease and not new.parcel and attempts == old.deliveries >= 5:
+        if old.lease and old.lease != new.lease and not new.letter_batch and attempts == old.deliveries >= 5:
             self.facts["held keys"] += 1
             if not new.due_ms and (offset, "retry") not in account.changed:
                 self.breach("NothingEarly", f"{account}: {offset} holds its key, and comes again at once")
@@ -422,7 +431,7 @@ class Audit:
         allowed = {(attempts, lost)}
         if old is not None and old.lease and old.lease != new.lease:
             ended = account.deliveries[offset][old.lease]
-            if not (new.parcel or self._has_failed(account, offset, old)):
+            if not (new.letter_batch or self._has_failed(account, offset, old)):
                 allowed = set()
             allowed |= {(attempts - 1, lost + 1)}
             allowed |= {(attempts - 1, lost)} if ended.word == UNTOUCHED or not ended.is_received else set()
@@ -451,10 +460,10 @@ class Audit:
 
     def _close(self, account, offset, old):
         """Rules 50 and 54: a record is done, has its letter, or goes for a reason that the manual names."""
-        is_late = not old.parcel and self._is_done_late(account, offset, old)
+        is_late = not old.letter_batch and self._is_done_late(account, offset, old)
         self.facts["jobs that were done late"] += is_late
         self._note_closed(account, offset)
-        if old.parcel:
+        if old.letter_batch:
             key = str(account), offset, old.target
             letters = self._letters[key] + self._moved[key]
             if letters < self._owed[key] and key in self._oversized and (offset, "drop") in account.changed:
@@ -604,7 +613,7 @@ class Audit:
             is_true = delivery.is_closed or entry.is_done
         elif result == LOST:
             is_true = not is_running
-            if settlement.action == DONE and not (delivery.is_closed or entry.parcel):
+            if settlement.action == DONE and not (delivery.is_closed or entry.letter_batch):
                 self.breach("DoneCounts", f"{account}: {worker} has done {offset}, which stays {entry}")
         elif settlement.action == EXTEND:
             is_true = delivery.written >= sent

@@ -33,10 +33,17 @@ def check_counters(core):
             _check_partition(partition)
         _agree("Counters", "open_jobs", context.open_jobs, sum(len(one.entries) for one in partitions))
         _agree("Counters", "dying", context.dying, sum(one.dying for one in partitions))
-        _agree("Counters", "dying", context.dying, sum(len(parcel.entries) for parcel in context.parcels))
+        _agree(
+            "Counters",
+            "dying",
+            context.dying,
+            sum(len(letter_batch.entries) for letter_batch in context.letter_batches),
+        )
         entries = [entry for one in partitions for entry in one.entries.values()]
         _agree("Counters", "by_letter", context.by_letter, {one.letter: one for one in entries if one.letter})
-        failing = {one for one in entries if one.key_hash and not one.parcel and one.deliveries - bool(one.lease) >= 5}
+        failing = {
+            one for one in entries if one.key_hash and not one.letter_batch and one.deliveries - bool(one.lease) >= 5
+        }
         _agree("Counters", "failing", set(context.failing), failing)
         leased, holdings = [one for one in entries if one.lease], context.suspects._holdings
         jobs = {worker: one.jobs for worker, one in holdings.items()}
@@ -59,10 +66,10 @@ def check_counters(core):
 
 def _check_partition(partition):
     entries = partition.entries.values()
-    waiting = [entry for entry in entries if entry.lease is None and entry.parcel is None]
+    waiting = [entry for entry in entries if entry.lease is None and entry.letter_batch is None]
     counted = (
         sum(entry.lease is not None for entry in entries),
-        sum(entry.parcel is not None for entry in entries),
+        sum(entry.letter_batch is not None for entry in entries),
         sum(entry.deliveries + entry.lost > 0 for entry in waiting),
         sum(entry.timer_ms > 0 for entry in waiting),
         _bytes(partition.ahead),
@@ -101,7 +108,14 @@ def check_empty(core):
     """A coordinator whose queues are finished, and which nobody has called for some time, keeps nothing."""
     _agree("NothingLeft", "(open_jobs, cached_bytes)", (core.context.open_jobs, core.context.cached_bytes), (0, 0))
     for queue in core.queues.values():
-        kept = queue.workers, queue._selections, queue._selected, queue._refused, queue._sending, queue.context.parcels
+        kept = (
+            queue.workers,
+            queue._selections,
+            queue._selected,
+            queue._refused,
+            queue._sending,
+            queue.context.letter_batches,
+        )
         kept += (queue.priorities.members, queue.context.by_letter, queue.context.suspects._trusted)
         kept += (queue.context.suspects.on_trial, queue._deferred)
         reads = queue.reads.active, queue.reads.stocked, queue.reads._backlog, queue.reads._backlog_reads
@@ -116,12 +130,12 @@ def check_written(core, audit):
             if partition in queue.context.dirty:
                 continue  # by loading
             said = {offset: _written_of(entry) for offset, entry in partition.entries.items()}
-            written = {offset: (*one[:4], one.parcel, *one[-5:-1]) for offset, one in account.entries.items()}
+            written = {offset: (*one[:4], one.letter_batch, *one[-5:-1]) for offset, one in account.entries.items()}
             _agree("AllIsWritten", f"in memory, {account}", (partition.cursor, said), (account.cursor, written))
 
 
 def _written_of(entry):
-    numbers = _number(entry.lease), _number(entry.parcel)
+    numbers = _number(entry.lease), _number(entry.letter_batch)
     troubles = entry.lost, entry.is_suspect, entry.is_done, entry.letter
     return entry.deliveries, entry.has_expired, entry.due_ms, *numbers, *troubles
 

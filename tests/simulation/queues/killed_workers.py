@@ -62,7 +62,10 @@ class World:
     @property
     def given_up(self):
         return {
-            (name, job.offset) for name, stand in self.stands.items() for order in stand.parcels for job in order.jobs
+            (name, job.offset)
+            for name, stand in self.stands.items()
+            for order in stand.letter_batches
+            for job in order.jobs
         }
 
     def send(self, count, queue="a"):
@@ -85,9 +88,9 @@ class World:
 
     def _tick(self):
         for stand in self.stands.values():
-            for order in stand.parcels:
-                if order.parcel in stand.queue.context.parcels:
-                    stand.queue.on_parcel(order, None)
+            for order in stand.letter_batches:
+                if order.letter_batch in stand.queue.context.letter_batches:
+                    stand.queue.on_letter_batch(order, None)
             stand.core.tick()
             self.step(stand)
         self.scheduler.after(TICK_S, self._tick)

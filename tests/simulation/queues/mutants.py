@@ -53,14 +53,14 @@ def _gone_at_once(self, call):
 
 def _expire_in_memory(self, entry):
     _expire(self, entry)
-    if entry.offset in self.entries and entry.parcel is None:
+    if entry.offset in self.entries and entry.letter_batch is None:
         del self.changed[entry.offset]
 
 
 def _send_at_once(self):
-    for order in self._writing.parcels:
+    for order in self._writing.letter_batches:
         self._spawn(self._send(order))
-    self._writing = self._writing._replace(parcels=())
+    self._writing = self._writing._replace(letter_batches=())
     _write(self)
 
 
@@ -297,7 +297,7 @@ MUTANTS = [
         "no topic, no letter",
         "54",
         "a queue that names no dead-letter topic drops its jobs",
-        (Queue, "on_parcel", "if error is None and not order.is_addressed:", "if False:"),
+        (Queue, "on_letter_batch", "if error is None and not order.is_addressed:", "if False:"),
     ),
     _mutant(
         "a retry needs the record",
@@ -316,22 +316,22 @@ MUTANTS = [
     _mutant(
         "sent early",
         "54",
-        "a parcel is published before it is committed",
+        "a letter batch is published before it is committed",
         (QueueCoordinator, "_write", _send_at_once),
         first_seed=1,
     ),
     _mutant(
         "renumbered",
         "54",
-        "a parcel that is sent again has another number",
-        (Queue, "_refuse", "self.dead_letter_error = error", "parcel.source.repack(parcel)"),
+        "a letter batch that is sent again has another number",
+        (Queue, "_refuse", "self.dead_letter_error = error", "letter_batch.source.repack(letter_batch)"),
         first_seed=14,
     ),
     _mutant(
         "gone early",
         "54",
-        "the records of a parcel go although its letters were not confirmed",
-        (Queue, "on_parcel", "if error is not None:", "if False:"),
+        "the records of a letter batch go although its letters were not confirmed",
+        (Queue, "on_letter_batch", "if error is not None:", "if False:"),
         first_seed=4,
     ),
     _mutant(

@@ -522,10 +522,10 @@ class World:
         """Retry a job that is delayed, or drop one that is dying. That must be refused unless it is oversized."""
         info = self._any_queue(rng)
         accounts = self.audit.accounts_of(info.queue_id, self.audit.image)
-        jobs = [(one, *job) for one in accounts for job in one.entries.items() if job[1].parcel or job[1].due_ms]
+        jobs = [(one, *job) for one in accounts for job in one.entries.items() if job[1].letter_batch or job[1].due_ms]
         if jobs:
             account, offset, entry = rng.choice(jobs)
-            self._change(info, account, offset, "drop" if entry.parcel else "retry", "")
+            self._change(info, account, offset, "drop" if entry.letter_batch else "retry", "")
 
     def _change(self, info, account, offset, action, worker):
         account.changed |= {(offset, action), *([] if action == "retry" else [(offset, worker)])}

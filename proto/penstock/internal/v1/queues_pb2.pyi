@@ -817,6 +817,8 @@ Global___QueueLogLease: _TypeAlias = QueueLogLease  # noqa: Y015
 
 @_typing.final
 class QueueLogParcel(_message.Message):
+    """Dead letters that are published together. The code calls it a letter batch."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NUMBER_FIELD_NUMBER: _builtins.int

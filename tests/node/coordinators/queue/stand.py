@@ -27,7 +27,7 @@ def topic(topic_id, name, partitions=1, **config):
 
 
 class Stand:
-    """The partition has `end` records. Time stands still until `wait`, and parcels are only collected."""
+    """The partition has `end` records. Time stands still until `wait`, and letter batches are only collected."""
 
     def __init__(self, end, *, key_of=lambda _: None, cache_bytes=1 << 27, **settings):
         self.image = replace(
@@ -43,7 +43,7 @@ class Stand:
         self.skew_ms, self.due_of = 0, lambda _: 0
         self.log, self.log_start_offset = [], 0
         """Of __queues, from its start on."""
-        self.parcels, self._reads, self.is_slow = [], [], lambda _: False
+        self.letter_batches, self._reads, self.is_slow = [], [], lambda _: False
         self.core = QueueCoordinatorCore(1)
         self.operate(lambda queue: queue.meet(self.image.topics[MAILS]))
 
@@ -100,7 +100,7 @@ class Stand:
             del self.log[: step.log_start_offset - self.log_start_offset]
             self.log_start_offset = step.log_start_offset
         self._reads += step.reads
-        self.parcels += step.parcels
+        self.letter_batches += step.letter_batches
         for reply, answer in (*((call.reply, answer) for call, answer in step.answers), *step.outcomes):
             reply(answer)
         return step

@@ -22,16 +22,16 @@ def test_a_call_gets_the_job_that_an_unwritten_letter_has_held_up(obstacle):
     stand = Stand(2, dead_letter_topic="dead", **obstacle)
     stand.settle(stand.take(), GIVE_UP)
     answers = waiting(stand)
-    stand.core.on_parcel(stand.parcels[-1], None)
+    stand.core.on_letter_batch(stand.letter_batches[-1], None)
     stand.run()
     assert [offsets_of(answer) for answer in answers] == [[1]]
 
 
-def test_a_parcel_for_which_its_step_has_no_room_is_sent_by_the_next(monkeypatch):
+def test_a_letter_batch_for_which_its_step_has_no_room_is_sent_by_the_next(monkeypatch):
     stand = Stand(3, dead_letter_topic="dead")
     taken = stand.take()
     monkeypatch.setattr(queue, "STEP_CHANGES", 1)
     stand.submit(WorkerRequest(QUEUE, QUEUE_ID, "ada", settlements(taken, GIVE_UP)))
-    assert not stand.step().parcels
+    assert not stand.step().letter_batches
     assert stand.core.has_work
-    assert [len(order.jobs) for order in stand.step().parcels] == [3]
+    assert [len(order.jobs) for order in stand.step().letter_batches] == [3]

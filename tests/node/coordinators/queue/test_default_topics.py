@@ -75,15 +75,15 @@ def with_default_topic(stand):
 def test_a_job_stays_open_until_its_topic_is_created_and_has_its_letter():
     stand = Stand(1)
     stand.settle(stand.take(), GIVE_UP)
-    stand.core.on_parcel(stand.parcels[-1], PenstockError(Reason.NOT_ENOUGH_REPLICAS, ""))
+    stand.core.on_letter_batch(stand.letter_batches[-1], PenstockError(Reason.NOT_ENOUGH_REPLICAS, ""))
     stand.wait(1)
     stand.wait(1_000)
     with_default_topic(stand)
-    stand.core.on_parcel(stand.parcels[-1], None)
+    stand.core.on_letter_batch(stand.letter_batches[-1], None)
     stand.run()
-    assert [order.is_addressed for order in stand.parcels] == [False, False, True]
-    assert (stand.parcels[-1].parcel.target_id, [*stand.partition.entries]) == (DEFAULT_ID, [0])
-    stand.core.on_parcel(stand.parcels[-1], None)
+    assert [order.is_addressed for order in stand.letter_batches] == [False, False, True]
+    assert (stand.letter_batches[-1].letter_batch.target_id, [*stand.partition.entries]) == (DEFAULT_ID, [0])
+    stand.core.on_letter_batch(stand.letter_batches[-1], None)
     stand.run()
     assert not stand.partition.entries
 
@@ -92,11 +92,11 @@ def test_letters_that_a_named_topic_refuses_go_to_the_default_one_when_the_name_
     stand = Stand(1, dead_letter_topic="dead")
     with_default_topic(stand)
     stand.settle(stand.take(), GIVE_UP)
-    stand.core.on_parcel(stand.parcels[-1], PenstockError(Reason.ACCESS_DENIED, ""))
+    stand.core.on_letter_batch(stand.letter_batches[-1], PenstockError(Reason.ACCESS_DENIED, ""))
     stand.alter(dead_letter_topic="")
     stand.wait(1)
     stand.wait(1_000)
-    assert stand.parcels[-1].parcel.target_id == DEFAULT_ID
+    assert stand.letter_batches[-1].letter_batch.target_id == DEFAULT_ID
 
 
 def test_a_queue_takes_no_jobs_from_its_own_letters():

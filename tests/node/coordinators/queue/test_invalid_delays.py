@@ -68,7 +68,7 @@ def test_rule_52_an_invalid_delay_is_a_dead_letter_in_a_queue_that_names_no_topi
     stand = Stand(3)
     stand.due_of = invalid_at(0, 1)
     assert offsets_of(stand.take()) == [2]
-    assert [job.offset for order in stand.parcels for job in order.jobs] == [0, 1]
+    assert [job.offset for order in stand.letter_batches for job in order.jobs] == [0, 1]
 
 
 def test_an_invalid_delay_is_also_found_on_the_way_to_another_job():

@@ -9,7 +9,7 @@ from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK
 from penstock.node.coordinators.queue.operations import JobPosition
 from penstock.node.coordinators.queue.partition import Total
-from penstock.node.coordinators.queue.queue import PARCEL_PAUSE_MS, Queue
+from penstock.node.coordinators.queue.queue import LETTER_BATCH_PAUSE_MS, Queue
 from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResult
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -180,13 +180,13 @@ def test_letters_without_room_go_lowest_first_and_their_jobs_can_be_dropped():
     taken = stand.take()
     for offsets in ([2], [0, 1]):
         stand.settle(taken, GIVE_UP, offsets)
-    orders, stand.parcels = stand.parcels, []
+    orders, stand.letter_batches = stand.letter_batches, []
     for order in orders:
-        stand.core.on_parcel(order, PenstockError(Reason.STORE_FULL, ""))
+        stand.core.on_letter_batch(order, PenstockError(Reason.STORE_FULL, ""))
     assert change(stand, "drop", 0) == [("refused", True)]
-    stand.wait(PARCEL_PAUSE_MS)
-    assert [[job.offset for job in order.jobs] for order in stand.parcels] == [[1], [2]]
-    assert stand.parcels[0].parcel is orders[1].parcel
+    stand.wait(LETTER_BATCH_PAUSE_MS)
+    assert [[job.offset for job in order.jobs] for order in stand.letter_batches] == [[1], [2]]
+    assert stand.letter_batches[0].letter_batch is orders[1].letter_batch
     assert change(stand, "drop", 2) == [("refused", True)]
     assert [*stand.partition.entries] == [1]
 
@@ -194,12 +194,12 @@ def test_letters_without_room_go_lowest_first_and_their_jobs_can_be_dropped():
 @pytest.mark.parametrize("deletes_finished", [False, True])
 def test_the_letters_that_free_records_say_so_and_follow_each_other_without_a_pause(deletes_finished):
     def sent():
-        orders, stand.parcels = stand.parcels, []
-        return orders, [(order.jobs[0].offset, order.parcel.frees_records) for order in orders]
+        orders, stand.letter_batches = stand.letter_batches, []
+        return orders, [(order.jobs[0].offset, order.letter_batch.frees_records) for order in orders]
 
     def refuse(orders):
         for order in orders:
-            stand.core.on_parcel(order, PenstockError(Reason.STORE_FULL, ""))
+            stand.core.on_letter_batch(order, PenstockError(Reason.STORE_FULL, ""))
         stand.run()
 
     stand = Stand(3, dead_letter_topic="dead")
@@ -208,68 +208,68 @@ def test_the_letters_that_free_records_say_so_and_follow_each_other_without_a_pa
     for offset in (2, 1):
         stand.settle(taken, GIVE_UP, [offset])
     refuse(sent()[0])
-    stand.wait(PARCEL_PAUSE_MS)
+    stand.wait(LETTER_BATCH_PAUSE_MS)
     orders, marks = sent()
     assert marks == [(1, False), (2, False)]  # job 0 keeps all records
     refuse(orders)
     stand.settle(taken, DONE, [0])
-    stand.wait(PARCEL_PAUSE_MS)
+    stand.wait(LETTER_BATCH_PAUSE_MS)
     orders, marks = sent()
     assert marks == [(1, deletes_finished), (2, False)]
     refuse(orders[1:])
-    stand.core.on_parcel(orders[0], None)
+    stand.core.on_letter_batch(orders[0], None)
     stand.run()
     assert sent()[1] == [(2, True)] * deletes_finished
 
 
-def test_rule_54_a_parcel_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped():
+def test_rule_54_a_letter_batch_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped():
     def answer(reasons):
-        orders, stand.parcels = stand.parcels, []
+        orders, stand.letter_batches = stand.letter_batches, []
         for order, reason in zip(orders, reasons, strict=True):
-            stand.core.on_parcel(order, reason and PenstockError(reason, ""))
+            stand.core.on_letter_batch(order, reason and PenstockError(reason, ""))
         stand.wait(0)
 
     def sent():
-        return [[job.offset for job in order.jobs] for order in stand.parcels]
+        return [[job.offset for job in order.jobs] for order in stand.letter_batches]
 
     stand = Stand(4, key_of=lambda offset: b"%d" % (offset % 3), ordered=True, dead_letter_topic="dead")
     stand.settle(stand.take(), GIVE_UP)
-    first = stand.parcels[0].parcel.number
+    first = stand.letter_batches[0].letter_batch.number
     answer([Reason.OUTCOME_UNKNOWN])
-    stand.wait(PARCEL_PAUSE_MS)
+    stand.wait(LETTER_BATCH_PAUSE_MS)
     assert sent() == [[0, 1, 2]]
     answer([Reason.RECORD_TOO_LARGE])
-    stand.parcels = []
+    stand.letter_batches = []
     stand.replace_coordinator()
     assert sent() == [[0], [1], [2]]
-    assert len({first, *(order.parcel.number for order in stand.parcels)}) == 4
+    assert len({first, *(order.letter_batch.number for order in stand.letter_batches)}) == 4
     answer([Reason.RECORD_TOO_LARGE, Reason.OUTCOME_UNKNOWN, None])
     assert not stand.take().jobs
-    stand.wait(PARCEL_PAUSE_MS)
+    stand.wait(LETTER_BATCH_PAUSE_MS)
     assert sent() == [[0], [1]]
     assert change(stand, "drop", 0, 1) == [("oversized", True), ("dying", False)]
     answer([Reason.RECORD_TOO_LARGE, None])  # the first was under way when its job was dropped
-    stand.wait(PARCEL_PAUSE_MS)
+    stand.wait(LETTER_BATCH_PAUSE_MS)
     assert stand.queue.dead_letter_error is None
     stand.replace_coordinator()
     assert (sent(), offsets_of(stand.take())) == ([], [3])
     assert (stand.partition.totals[Total.GIVEN_UP], stand.partition.totals[Total.PURGED]) == (3, 0)
 
 
-PARCEL_MUTANTS = {
-    "any refusal splits": ("if parcel.is_oversized and", "if error and"),
+LETTER_BATCH_MUTANTS = {
+    "any refusal splits": ("if letter_batch.is_oversized and", "if error and"),
     "any refused job is dropped": (
         " and error.reason is Reason.RECORD_TOO_LARGE",
-        " and (len(parcel.entries) == 1 or error.reason is Reason.RECORD_TOO_LARGE)",
+        " and (len(letter_batch.entries) == 1 or error.reason is Reason.RECORD_TOO_LARGE)",
     ),
 }
 
 
-@pytest.mark.parametrize("name", PARCEL_MUTANTS)
+@pytest.mark.parametrize("name", LETTER_BATCH_MUTANTS)
 def test_each_mutant_of_rule_54_is_caught(name, monkeypatch):
-    Edit(Queue, "on_parcel", *PARCEL_MUTANTS[name]).apply_with(monkeypatch)
+    Edit(Queue, "on_letter_batch", *LETTER_BATCH_MUTANTS[name]).apply_with(monkeypatch)
     with pytest.raises(AssertionError):
-        test_rule_54_a_parcel_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped()
+        test_rule_54_a_letter_batch_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped()
 
 
 def test_a_job_of_a_topic_that_was_made_again_is_not_taken_for_the_new_one():

@@ -88,7 +88,7 @@ def test_rule_49_a_done_from_before_a_retry_does_not_count():
     before = expired(stand)
     stand.settle(stand.take(worker="bob"), GIVE_UP, worker="bob")
     assert stand.settle(before) == [LOST]  # its letter may be written already
-    stand.core.on_parcel(stand.parcels.pop(), None)
+    stand.core.on_letter_batch(stand.letter_batches.pop(), None)
     letter = operations.Letter(0, stand.queue.topics["mails"].source, 0, 0, 100, 0)
     assert stand.operate(partial(operations.retry, operations.RetryPiece((b"d" * 16, 0), 0, [letter], 1, 1))).retried
     assert stand.settle(before) == [LOST]

@@ -43,11 +43,11 @@ class Letters(Stand):
             offsets += offsets_of(taken)
             for offset in offsets_of(taken):
                 self.settle(taken, GIVE_UP if offset in failing else DONE, [offset])
-        while self.parcels:
-            order = self.parcels.pop(0)
+        while self.letter_batches:
+            order = self.letter_batches.pop(0)
             for job in order.jobs:
                 self.letters.append(Letter(len(self.letters), order.origin.source, 0, job.offset, 100, 0))
-            self.core.on_parcel(order, None)
+            self.core.on_letter_batch(order, None)
         self.wait(IDLE_MS)
         return sorted(offsets)
 

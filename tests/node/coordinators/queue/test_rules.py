@@ -163,7 +163,7 @@ def test_rule_51_a_record_that_is_put_back_keeps_its_key():
 def test_rule_51_a_retried_record_waits_for_the_lease_of_its_key():
     stand = Stand(2, key_of=lambda _: b"a", ordered=True, dead_letter_topic="dead")
     stand.settle(stand.take(), GIVE_UP)
-    stand.core.on_parcel(stand.parcels[-1], None)
+    stand.core.on_letter_batch(stand.letter_batches[-1], None)
     later = stand.take()
     letter = operations.Letter(0, stand.queue.topics["mails"].source, 0, 0, 100, key_hash(b"a"))
     stand.operate(lambda queue: operations.retry(operations.RetryPiece((DEAD, 0), 0, [letter], 1, 10), queue))
@@ -245,20 +245,22 @@ def test_rule_53_deliveries_are_counted_across_coordinators_up_to_the_limit():
     assert not stand.take().jobs
 
 
-def test_rule_54_a_parcel_keeps_its_number_until_its_letters_are_committed():
+def test_rule_54_a_letter_batch_keeps_its_number_until_its_letters_are_committed():
     stand = Stand(2, dead_letter_topic="dead")
     stand.settle(stand.take(), GIVE_UP)
-    stand.core.on_parcel(stand.parcels[-1], PenstockError(Reason.OUTCOME_UNKNOWN, ""))
+    stand.core.on_letter_batch(stand.letter_batches[-1], PenstockError(Reason.OUTCOME_UNKNOWN, ""))
     stand.run()
     stand.wait(1_000)
     stand.replace_coordinator()
-    assert [(one.parcel.number, len(one.jobs)) for one in stand.parcels] == 3 * [(stand.parcels[0].parcel.number, 2)]
-    stand.core.on_parcel(stand.parcels[-1], None)
+    assert [(one.letter_batch.number, len(one.jobs)) for one in stand.letter_batches] == 3 * [
+        (stand.letter_batches[0].letter_batch.number, 2)
+    ]
+    stand.core.on_letter_batch(stand.letter_batches[-1], None)
     stand.run()
     assert not stand.partition.entries
 
 
-def test_a_parcel_goes_to_a_partition_that_has_a_leader():
+def test_a_letter_batch_goes_to_a_partition_that_has_a_leader():
     stand = Stand(1, dead_letter_topic="dead")
     stand.alter_topic(DEAD, partitions=2, min_insync_replicas=1)
     topic = stand.image.topics[DEAD]
@@ -266,11 +268,11 @@ def test_a_parcel_goes_to_a_partition_that_has_a_leader():
     stand.image = replace(stand.image, topics={**stand.image.topics, DEAD: topic})
     stand.run()
     stand.settle(stand.take(), GIVE_UP)
-    assert [order.parcel.target_partition for order in stand.parcels] == [1]
+    assert [order.letter_batch.target_partition for order in stand.letter_batches] == [1]
 
 
 @pytest.mark.parametrize("reason", ["", "ü" * 500])
-def test_a_parcel_fits_into_a_batch_of_its_topic(reason):
+def test_a_letter_batch_fits_into_a_batch_of_its_topic(reason):
     class Large(Stand):
         def _content(self, offset):
             return super()._content(offset)._replace(value=bytes(2_000), size=2_100)
@@ -278,8 +280,8 @@ def test_a_parcel_fits_into_a_batch_of_its_topic(reason):
     stand = Large(100, dead_letter_topic="dead")
     stand.alter_topic(DEAD, max_batch_bytes=64 * 1024)
     stand.settle(stand.take(), GIVE_UP, reason=reason)
-    assert sum(len(order.jobs) for order in stand.parcels) == 100
-    for order in stand.parcels:
+    assert sum(len(order.jobs) for order in stand.letter_batches) == 100
+    for order in stand.letter_batches:
         origin = order.origin._replace(queue="q" * 249, topic="t" * 249)
         assert batch_of([letter_of(origin, job) for job in order.jobs], WALL_MS).ByteSize() <= 64 * 1024
 

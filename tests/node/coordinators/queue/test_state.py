@@ -137,7 +137,7 @@ def test_the_pages_of_a_state_restore_it_without_its_leases(monkeypatch, page_jo
     pages = pages_of(stand)
     assert len(pages) == -(-7 // page_jobs)
     other = restored(pages, dead_letter_topic="dead")
-    assert [(job.offset, job.reason) for job in other.parcels[-1].jobs] == [(5, "no such address")]
+    assert [(job.offset, job.reason) for job in other.letter_batches[-1].jobs] == [(5, "no such address")]
     jobs = {job.offset: job.deliveries for _ in range(2) for job in other.take().jobs}
     assert jobs == {1: 2, 2: 2} | dict.fromkeys((6, 7, 8, *range(10, 20)), 1)
     other.wait(10_000)

@@ -142,7 +142,7 @@ def test_only_a_job_whose_lease_has_run_out_is_a_suspect():
 def test_a_retried_job_is_no_suspect_until_its_lease_runs_out():
     stand = Stand(2, max_deliveries=2, dead_letter_topic="dead")
     stand.settle(stand.take(), GIVE_UP)
-    stand.core.on_parcel(stand.parcels[-1], None)
+    stand.core.on_letter_batch(stand.letter_batches[-1], None)
     letters = [operations.Letter(at, stand.queue.topics["mails"].source, 0, at, 100, 0) for at in range(2)]
     stand.operate(lambda queue: operations.retry(operations.RetryPiece((DEAD, 0), 0, letters, 2, 10), queue))
     stand.settle(stand.take(), AGAIN, [0])
