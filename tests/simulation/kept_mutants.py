@@ -1,20 +1,23 @@
 """The bugs that kept worlds have found, put back. Each of these worlds must still fail with its bug.
 
-A change of timing anywhere can take a kept world past the situation that it was kept for. It then passes and proves
-nothing. A mutant has the name of its world, and counts only with the kind of violation that the world's file records.
+A change of timing anywhere can take a kept plan past the situation that it was kept for. It then passes and proves
+nothing. The mutant of a plan has the plan's name, and counts only with the kind of violation that its file records.
 """
 
 from penstock.node.cluster import flapping_log, peers
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.kafka.groups.members import KafkaGroupMembers
+from penstock.node.partitions.repair.leader_check import LeaderChecks
 from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.partitions.replication import fetcher
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.requests.queues import leader_reads
 from penstock.protocol.keepalive import BETWEEN_NODES, overridden
 from penstock.storage import conversion, directory
 from penstock.storage.state_transaction import StateStoreTransaction
 from tests.mutation import Change, Edit, Mutant
+from tests.simulation import kept_scripts
 from tests.simulation.runner.found import REGRESSIONS, read
 from tests.simulation.runner.replay import short
 
@@ -37,16 +40,35 @@ def _has_work_but_for_calls(queue: Queue) -> bool:
 _has_work = vars(Queue)["has_work"].fget
 _WAITING_CALLS_ARE_NO_WORK = (Queue, "has_work", property(_has_work_but_for_calls))
 
-MUTANTS = [
+OF_SCRIPTS = [
+    Mutant(
+        "seed taken unchecked",
+        "75",
+        "a follower that is told to start anew drops its log before its leader has read those offsets",
+        ((LeaderChecks, "is_whole", lambda *_: True),),
+        worlds=kept_scripts.last_copy_dropped_for_a_seed,
+        budget=1,
+        shows=("LastCopyStays",),
+    ),
+    Mutant(
+        "a follower waits a minute for a lost answer",
+        "kept",
+        "a follower sends nothing while it waits for its leader, and has the long timeout for its ping",
+        (
+            (fetcher, "KEEPALIVE_S", 3_600.0),
+            (peers, "CHANNEL_OPTIONS", overridden(peers.CHANNEL_OPTIONS, BETWEEN_NODES)),
+        ),
+        worlds=kept_scripts.a_stream_that_the_leader_gave_up,
+        budget=1,
+        shows=("liveness",),
+    ),
+]
+OF_PLANS = [
     _put_back(
         "a-coordinator-closed-by-the-end-of-a-session",
         Edit(ReplicaManager, "end_waits", " and not topic.internal", ""),
     ),
     _put_back("a-link-whose-connections-never-last", (LinkTable, "on_held", lambda *_, is_open: is_open)),
-    _put_back(
-        "a-stream-that-the-leader-gave-up",
-        (peers, "CHANNEL_OPTIONS", overridden(peers.CHANNEL_OPTIONS, BETWEEN_NODES)),
-    ),
     _put_back(
         "an-undone-migration-that-was-not-synced",
         Edit(conversion, "_undo_renaming", "sync_directory(path)", "    sync_directory(path)"),
@@ -67,3 +89,4 @@ MUTANTS = [
     ),
     _put_back("two-needed-nodes-flap", (flapping_log, "RELAPSES", 1_000_000)),
 ]
+MUTANTS = OF_SCRIPTS + OF_PLANS

@@ -1,11 +1,11 @@
-"""Worlds that failed once, each kept in a file of `regressions/`: they must not fail again."""
+"""Worlds that failed once, kept as scripts or as plans in `regressions/`: they must not fail again."""
 
 from pathlib import Path
 
 import pytest
 
 from tests.mutation import Mutant, caught
-from tests.simulation.kept_mutants import MUTANTS
+from tests.simulation.kept_mutants import OF_PLANS, OF_SCRIPTS
 from tests.simulation.runner.found import REGRESSIONS, read
 from tests.simulation.runner.worlds import NAMED
 
@@ -23,6 +23,12 @@ SLOW = (
 )
 
 
+@pytest.mark.parametrize("mutant", OF_SCRIPTS, ids=lambda mutant: mutant.name)
+def test_a_script_passes_and_fails_with_its_bug_put_back(mutant: Mutant) -> None:
+    assert mutant.failure_of(mutant.first_seed) is None
+    assert caught(mutant) is not None
+
+
 @pytest.mark.parametrize(
     "path", [pytest.param(path, id=path.stem, marks=pytest.mark.nightly if path.stem in SLOW else ()) for path in FILES]
 )
@@ -32,9 +38,9 @@ def test_what_failed_once_fails_no_more(path: Path) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", OF_PLANS, ids=lambda mutant: mutant.name)
 def test_a_regression_fails_with_its_bug_put_back(mutant: Mutant) -> None:
-    assert caught(mutant) is not None, "it proves nothing any more: give it a new plan, or replace it by a test"
+    assert caught(mutant) is not None, "it proves nothing any more: replace it by a script or a direct test"
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)

@@ -4,12 +4,10 @@ from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.node.cluster.vitals import conditions
 from penstock.node.partitions import Partition
 from penstock.node.partitions.repair.copier import RangeCopier
-from penstock.node.partitions.repair.leader_check import LeaderChecks
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.replication.leader import LeaderCore
 from tests.mutation import Edit, Mutant, failures
 from tests.simulation.damage import run
-from tests.simulation.runner.found import kept
 
 
 def _mutant(rule, name, what, edit, *, first_seed=0):
@@ -41,14 +39,6 @@ MUTANTS = [
         "first offset is not repaired",
         "a report of damage at offset 0 is taken for the range that is being read",
         Edit(Repairer, "on_damage", " < damaged.reading[1]", ""),
-    ),
-    Mutant(
-        "seed taken unchecked",
-        "75",
-        "a follower that is told to start anew drops its log before its leader has read those offsets",
-        ((LeaderChecks, "is_whole", lambda *_: True),),
-        worlds=kept("last-copy-dropped-for-a-seed"),
-        budget=1,
     ),
     _mutant(
         76,

@@ -5,7 +5,7 @@ A file is a JSON object: `name`, `world`, `seed`, `plan` (absent: the seed's own
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -54,11 +54,6 @@ def read(path: Path) -> Found:
     plan = data.get("plan")
     shows, violation = data.get("shows", ""), data.get("violation", "")
     return Found(data["name"], data["world"], data["seed"], None if plan is None else tuple(plan), violation, shows)
-
-
-def kept(name: str) -> Callable[[int], str | None]:
-    """Return a regression as the worlds of a mutant. Each seed plays that one world, and gives its failure."""
-    return lambda _: read(REGRESSIONS / f"{name}.json").run().failure
 
 
 def _indented(actions: Sequence[Any], width: int) -> str:
