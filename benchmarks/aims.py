@@ -1,7 +1,7 @@
 """The performance goals of Penstock, as data, and whether given results reach them. Pure.
 
-Each part of a goal is one Part: a figure of Penstock, or its ratio to another figure of the same round. The median
-over all rounds is compared with a bound. `python -m benchmarks report` shows the table.
+Each part of a goal is one Part: a statistic of Penstock, or its ratio to another statistic of the same round. The
+median over all rounds is compared with a bound. `python -m benchmarks report` shows the table.
 
 One goal has a program of its own, `benchmarks.crowd`: 200 producers in 11 processes reach 0.8 of what four do.
 """
@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from benchmarks.registry import BASELINE, CEILING, PRODUCT
-from benchmarks.summary import Figure, Spread, Summary
+from benchmarks.summary import Spread, Statistic, Summary
 
 KAFKA = "kafka-synced"
 JETSTREAM = "jetstream-synced"
@@ -31,9 +31,9 @@ class Part:
     """One bound."""
 
     text: str
-    figure: Figure
-    under: tuple[Figure, ...]
-    """The figures to divide by; the largest of them is used. If there are none, the value is not divided."""
+    statistic: Statistic
+    under: tuple[Statistic, ...]
+    """The statistics to divide by; the largest of them is used. If there are none, the value is not divided."""
     bound: float
     at_least: bool
     strict: bool = False
@@ -68,17 +68,17 @@ class Judgement:
         return f"{self.state}: {number(self.value)}{instead}"
 
 
-def _ratio(workload: str, figure: str, system: str, bound: float, *, at_least: bool) -> Part:
-    """Return a goal for the ratio of Penstock's figure to another system's."""
+def _ratio(workload: str, statistic: str, system: str, bound: float, *, at_least: bool) -> Part:
+    """Return a goal for the ratio of Penstock's statistic to another system's."""
     against = _AGAINST[system]
     names = {"mb_s": "bytes/s", "records_s": "records/s", "p50_ms": "p50", "p99_ms": "p99"}
-    own = (PRODUCT, workload, figure)
-    return Part(f"{workload}: {names[figure]} {against}", own, ((system, workload, figure),), bound, at_least)
+    own = (PRODUCT, workload, statistic)
+    return Part(f"{workload}: {names[statistic]} {against}", own, ((system, workload, statistic),), bound, at_least)
 
 
-def _below(workload: str, figure: str, system: str) -> Part:
+def _below(workload: str, statistic: str, system: str) -> Part:
     """Penstock must be faster than the other system."""
-    return replace(_ratio(workload, figure, system, 1.0, at_least=False), strict=True)
+    return replace(_ratio(workload, statistic, system, 1.0, at_least=False), strict=True)
 
 
 def _above(workload: str, system: str) -> Part:
@@ -90,7 +90,7 @@ def _senders(workload: str, system: str = KAFKA) -> list[Part]:
     """Penstock must beat the other system with both of its protocols."""
     part = _above(workload, system)
     text = f"{part.text}, by Kafka's protocol"
-    return [part, replace(part, text=text, figure=("penstock-kafka", workload, "records_s"))]
+    return [part, replace(part, text=text, statistic=("penstock-kafka", workload, "records_s"))]
 
 
 def _batches(workload: str, of_ceiling: float) -> list[Part]:
@@ -104,7 +104,7 @@ def _batches(workload: str, of_ceiling: float) -> list[Part]:
 
 
 def _paced(workload: str) -> list[Part]:
-    tail: Figure = (PRODUCT, workload, "p99.9_ms")
+    tail: Statistic = (PRODUCT, workload, "p99.9_ms")
     return [
         _ratio(workload, "p99_ms", CEILING, 2.0, at_least=False),
         _ratio(workload, "p99_ms", KAFKA, 0.25, at_least=False),
@@ -118,15 +118,15 @@ def _consumed(workload: str, bound: float) -> Part:
 
 def _transactions(per_round: int, bound: float) -> Part:
     """Compare with the same rounds without transactions."""
-    figures = [(PRODUCT, f"{kind}-{per_round}", "records_s") for kind in ("transactions", "rounds")]
+    stats = [(PRODUCT, f"{kind}-{per_round}", "records_s") for kind in ("transactions", "rounds")]
     text = f"transactions-{per_round}: records/s of the same without transactions"
-    return Part(text, figures[0], (figures[1],), bound, at_least=True)
+    return Part(text, stats[0], (stats[1],), bound, at_least=True)
 
 
-def _with_kafkas_client(workload: str, figure: str, bound: float, *, at_least: bool = True) -> Part:
+def _with_kafkas_client(workload: str, statistic: str, bound: float, *, at_least: bool = True) -> Part:
     """Compare Penstock with `kafka-synced`, using the same Kafka client for both."""
-    part = _ratio(workload, figure, KAFKA, bound, at_least=at_least)
-    return replace(part, figure=("penstock-kafka", workload, figure))
+    part = _ratio(workload, statistic, KAFKA, bound, at_least=at_least)
+    return replace(part, statistic=("penstock-kafka", workload, statistic))
 
 
 def _queue(system: str) -> list[Part]:
@@ -261,7 +261,7 @@ def judge(summary: Summary, soak: dict[str, Any] | None = None) -> list[Judgemen
 
 
 def _judge(summary: Summary, work: str, part: Part) -> Judgement:
-    found = summary.ratio(part.figure, *part.under) if part.under else summary.value(*part.figure)
+    found = summary.ratio(part.statistic, *part.under) if part.under else summary.value(*part.statistic)
     aim = f"{_limit(part)} {number(part.bound)}"
     if found is None:
         return Judgement(work, part.text, aim, "not measured", None, reason=_missing(summary, part))
@@ -277,15 +277,15 @@ def _limit(part: Part) -> str:
 
 def _missing(summary: Summary, part: Part) -> str:
     """Explain which result is missing."""
-    for system, workload, figure in (part.figure, *part.under):
+    for system, workload, statistic in (part.statistic, *part.under):
         if system in summary.results.skipped:
             return f"{system} was skipped"
         if workload in summary.results.skipped_workloads.get(system, {}):
             return f"{workload} was skipped on {system}"
-        if summary.value(system, workload, figure) is None:
+        if summary.value(system, workload, statistic) is None:
             ran = summary.value(system, workload, "records_s") is not None
             return (
-                f"the result of {workload} on {system} has no {figure}"
+                f"the result of {workload} on {system} has no {statistic}"
                 if ran
                 else f"no result of {workload} on {system}"
             )

@@ -48,9 +48,9 @@ def client(servers: System, workload: Workload, *options: str) -> str:
 
 
 def summary(name: str, workload: Workload, load: Load) -> dict[str, str | float]:
-    """Return the most important figures."""
+    """Return the most important statistics."""
     histogram = LatencyHistogram(load.latency)
-    figures: dict[str, str | float] = {
+    stats: dict[str, str | float] = {
         "system": name,
         "workload": workload.name,
         "interpreter": interpreter(),
@@ -60,9 +60,9 @@ def summary(name: str, workload: Workload, load: Load) -> dict[str, str | float]
     }
     if histogram.count:
         for percent in (50, 99, 99.9):
-            figures[f"p{percent}_ms"] = round(histogram.percentile(percent), 2)
-        figures["max_ms"] = round(histogram.max_us / 1000, 2)
-    return figures
+            stats[f"p{percent}_ms"] = round(histogram.percentile(percent), 2)
+        stats["max_ms"] = round(histogram.max_us / 1000, 2)
+    return stats
 
 
 def main() -> None:

@@ -16,7 +16,7 @@ from statistics import median
 from benchmarks.archive import Run
 from benchmarks.client_call import CallError, measured
 from benchmarks.go_programs import PUBLISH_CLIENT
-from benchmarks.summary import figures
+from benchmarks.summary import stats
 from benchmarks.system import UnavailableError
 from benchmarks.systems.penstock import PenstockSystem
 from benchmarks.workloads import ACKS_ALL, Workload
@@ -27,7 +27,7 @@ WARM_S = 1.5
 
 def measure(system: PenstockSystem, workload: Workload, rounds: int) -> str:
     """Return the line for one number of senders."""
-    runs = [figures(Run(system.name, workload.name, 1, measured(system, workload).load)) for _ in range(rounds)]
+    runs = [stats(Run(system.name, workload.name, 1, measured(system, workload).load)) for _ in range(rounds)]
     rate, p50, p99, cpu = (median(run[name] for run in runs) for name in ("records_s", "p50_ms", "p99_ms", "cpu_us"))
     return (
         f"{workload.clients:4} senders {rate:8,.0f} records/s  p50 {p50:6.1f} ms  p99 {p99:6.1f} ms"

@@ -20,7 +20,7 @@ from benchmarks.client_call import DRIVE, CallError
 from benchmarks.contender import Contender
 from benchmarks.plan import Comparison, Turn
 from benchmarks.registry import SHARING, prepare_client
-from benchmarks.summary import figures
+from benchmarks.summary import stats
 from benchmarks.system import System, UnavailableError
 from benchmarks.warmth import describe
 from benchmarks.workloads import Workload
@@ -222,7 +222,7 @@ def _line(run: Run) -> str:
     """Return a run's result as one line of text."""
     if run.load is None:
         return f"{run.workload}: FAILED: {run.error}"
-    found = figures(run)
+    found = stats(run)
     texts = [f"{found['records_s']:,.0f} records/s", f"{found['mb_s']:.1f} MB/s"]
     if "p50_ms" in found:
         texts.append(

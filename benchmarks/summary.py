@@ -1,8 +1,8 @@
-"""Computes what is reported from single runs: their figures, medians over rounds, and ratios. Pure.
+"""Computes what is reported from single runs: their statistics, medians over rounds, and ratios. Pure.
 
 A ratio of two systems (or of two workloads) is computed for each round, from turns that followed each other. The median
 of these ratios is reported, so that changes of the machine between rounds do not matter. A system that is in several
-comparisons has the figures of the first, and ratios from those that it shares with the other system.
+comparisons has the statistics of the first, and ratios from those that it shares with the other system.
 """
 
 from collections.abc import Iterable
@@ -19,15 +19,15 @@ LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", "senders", "commits"
 PERCENTS = {"p50_ms": 50.0, "p99_ms": 99.0, "p99.9_ms": 99.9}
 
 
-Figure = tuple[str, str, str]
-"""System, workload and name of a figure (see `figures`)."""
+Statistic = tuple[str, str, str]
+"""System, workload and name of a statistic (see `stats`)."""
 Round = tuple[str, int]
 """The name of a comparison, and the number of one of its rounds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """The values of a figure over all rounds."""
+    """The values of a statistic over all rounds."""
 
     median: float
     least: float
@@ -41,8 +41,8 @@ def spread(values: Iterable[float]) -> Spread | None:
     return Spread(median(found), min(found), max(found), len(found)) if found else None
 
 
-def figures(run: Run) -> dict[str, float]:
-    """Return all figures of a run, by name; none if it failed.
+def stats(run: Run) -> dict[str, float]:
+    """Return all statistics of a run, by name; none if it failed.
 
     records_s and mb_s; pXX_ms and max_ms if latency was measured; server_cpu_s: of all servers during the client's
     whole call; cpu_us: of all servers in the measured time, for each record of that time, if the file has it;
@@ -78,7 +78,7 @@ def _latency(load: Load) -> dict[str, float]:
 
 
 class Summary:
-    """All figures of some results."""
+    """All statistics of some results."""
 
     def __init__(self, results: Results) -> None:
         self.results = results
@@ -87,7 +87,7 @@ class Summary:
         """The first comparison that has a result of a system and workload."""
         for run in results.runs:
             if run.load is not None:
-                self._runs.setdefault((run.system, run.workload), {})[run.comparison, run.repeat] = figures(run)
+                self._runs.setdefault((run.system, run.workload), {})[run.comparison, run.repeat] = stats(run)
                 self._first.setdefault((run.system, run.workload), run.comparison)
         measured = {system for system, _ in self._runs}
         self.systems = [name for name in dict.fromkeys(run.system for run in results.runs) if name in measured]
@@ -104,23 +104,23 @@ class Summary:
         wanted = [workload for workload in self.results.workloads if not kinds or workload.kind in kinds]
         return [w for w in wanted if any((system, w.name) in self._runs for system in self.systems)]
 
-    def value(self, system: str, workload: str, figure: str) -> Spread | None:
-        """Return a figure over all rounds; None if it was not measured."""
-        first, values = self._first.get((system, workload)), self._figure((system, workload, figure))
+    def value(self, system: str, workload: str, statistic: str) -> Spread | None:
+        """Return a statistic over all rounds; None if it was not measured."""
+        first, values = self._first.get((system, workload)), self._statistic((system, workload, statistic))
         return spread(value for (comparison, _), value in values.items() if comparison == first)
 
-    def ratio(self, over: Figure, *under: Figure) -> Spread | None:
+    def ratio(self, over: Statistic, *under: Statistic) -> Spread | None:
         """Divide `over` by the largest of `under` in each round that has both. None if no round has."""
-        above, below = self._figure(over), [self._figure(figure) for figure in under]
+        above, below = self._statistic(over), [self._statistic(statistic) for statistic in under]
         return spread(
             above[repeat] / max(others)
             for repeat in sorted(above)
             if (others := [found[repeat] for found in below if found.get(repeat)])
         )
 
-    def _figure(self, figure: Figure) -> dict[Round, float]:
-        """Return a figure's value in each round."""
-        system, workload, name = figure
+    def _statistic(self, statistic: Statistic) -> dict[Round, float]:
+        """Return a statistic's value in each round."""
+        system, workload, name = statistic
         repeats = self._runs.get((system, workload), {})
         return {repeat: found[name] for repeat, found in repeats.items() if name in found}
 

@@ -32,9 +32,9 @@ MEMORY_AFTER = ("batch-64k", "batch-1024k", "senders-128-keys")
 
 
 Line = tuple[str, str, str]
-"""Label, workload, figure."""
+"""Label, workload, statistic."""
 Get = Callable[[str, str, str], Spread | None]
-"""Returns a figure, given its system, workload and name."""
+"""Returns a statistic, given its system, workload and name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Table:
 
 
 def cell(found: Spread | None) -> str:
-    """Return the text of a figure over all rounds."""
+    """Return the text of a statistic over all rounds."""
     if found is None:
         return NOTHING
     if found.count == 1:
@@ -96,8 +96,8 @@ def published_tables(summary: Summary) -> list[Table]:
     timed = [w.name for w in summary.workloads(*LATENCY_KINDS) if w.rate or w.clients == 1]
     costs = [(w.name, w.name, "cpu_us") for w in summary.workloads(*RATES)]
 
-    def only_median(system: str, workload: str, figure: str) -> Spread | None:
-        found = summary.value(system, workload, figure)
+    def only_median(system: str, workload: str, statistic: str) -> Spread | None:
+        found = summary.value(system, workload, statistic)
         return found and replace(found, count=1)
 
     compared = [system for system in summary.systems if system != BASELINE]
@@ -112,15 +112,15 @@ def published_tables(summary: Summary) -> list[Table]:
 
 
 def _grid(systems: Sequence[str], lines: Iterable[Line], get: Get) -> list[list[str]]:
-    """Return a row for each line with a column for each system. Rows without any figure are left out."""
-    rows = [[label, *(cell(get(system, name, figure)) for system in systems)] for label, name, figure in lines]
+    """Return a row for each line with a column for each system. Rows without any statistic are left out."""
+    rows = [[label, *(cell(get(system, name, statistic)) for system in systems)] for label, name, statistic in lines]
     return [row for row in rows if any(text != NOTHING for text in row[1:])]
 
 
-def _by_system(summary: Summary, workload: str, figures: Sequence[str]) -> list[list[str]]:
-    """Return a row for each system that has run the workload, with a column for each figure."""
+def _by_system(summary: Summary, workload: str, stats: Sequence[str]) -> list[list[str]]:
+    """Return a row for each system that has run the workload, with a column for each statistic."""
     rows = [
-        [workload, system, *(cell(summary.value(system, workload, figure)) for figure in figures)]
+        [workload, system, *(cell(summary.value(system, workload, statistic)) for statistic in stats)]
         for system in summary.systems
     ]
     return [row for row in rows if any(text != NOTHING for text in row[2:])]
@@ -135,8 +135,8 @@ def _paired(summary: Summary, systems: Sequence[str]) -> Table:
             lines += [(f"{workload.name} {name}", workload.name, f"{name}_ms") for name in ("p50", "p99")]
     lines += [(f"{name} memory", name, "anon_mb") for name in MEMORY_AFTER]
 
-    def ratio(system: str, workload: str, figure: str) -> Spread | None:
-        return summary.ratio((PRODUCT, workload, figure), (system, workload, figure))
+    def ratio(system: str, workload: str, statistic: str) -> Spread | None:
+        return summary.ratio((PRODUCT, workload, statistic), (system, workload, statistic))
 
     note = "Of records a second, more is better for Penstock. Of latencies (p50, p99) and memory, less is."
     if CONTROL in others:
@@ -168,7 +168,7 @@ def _rates(summary: Summary, grid: Sequence[str]) -> list[Table]:
 
 def _latencies(summary: Summary) -> Table:
     rows = [row for w in summary.workloads(*LATENCY_KINDS) for row in _by_system(summary, w.name, _LATENCIES)]
-    percentiles = [figure.removesuffix("_ms") for figure in _LATENCIES]
+    percentiles = [statistic.removesuffix("_ms") for statistic in _LATENCIES]
     return Table("Latency in milliseconds", "", ["workload", "system", *percentiles], rows)
 
 
@@ -180,10 +180,13 @@ def _ratios(summary: Summary, reference: str, name: str) -> Table:
     others = [system for system in summary.systems if system != reference]
     lines = [(w.name, w.name, "records_s") for w in summary.workloads(*RATES)]
     for workload in summary.workloads(*LATENCY_KINDS):
-        lines += [(f"{workload.name} {figure.removesuffix('_ms')}", workload.name, figure) for figure in _LATENCIES[:3]]
+        lines += [
+            (f"{workload.name} {statistic.removesuffix('_ms')}", workload.name, statistic)
+            for statistic in _LATENCIES[:3]
+        ]
 
-    def ratio(system: str, workload: str, figure: str) -> Spread | None:
-        return summary.ratio((system, workload, figure), (reference, workload, figure))
+    def ratio(system: str, workload: str, statistic: str) -> Spread | None:
+        return summary.ratio((system, workload, statistic), (reference, workload, statistic))
 
     note = "Records a second: more is better. Latencies (p50, p99, p99.9): less is better."
     return Table(f"Ratio to {name}", note, ["workload", *others], _grid(others, lines, ratio))
@@ -193,8 +196,8 @@ def _costs(summary: Summary) -> Table:
     """Return the table of CPU and memory use."""
     rows = []
     for workload in summary.workloads():
-        figure, unit = ("server_cpu_s", "s") if workload.rate else ("cpu_us", "µs")
-        for name, system, cpu, memory in _by_system(summary, workload.name, (figure, "anon_mb")):
+        statistic, unit = ("server_cpu_s", "s") if workload.rate else ("cpu_us", "µs")
+        for name, system, cpu, memory in _by_system(summary, workload.name, (statistic, "anon_mb")):
             rows.append([name, system, cpu if cpu == NOTHING else f"{cpu} {unit}", memory])
     note = (
         "All servers together. CPU is in µs per record during the measured time; at a fixed rate, in seconds during "

@@ -254,7 +254,7 @@ def resident_bytes() -> int:
 # ---- processes
 
 
-class ProcessFigures(NamedTuple):
+class ProcessStats(NamedTuple):
     """What Linux tells about this process."""
 
     cpu_s: float
@@ -264,13 +264,13 @@ class ProcessFigures(NamedTuple):
     """Unix time."""
 
 
-def process_figures() -> ProcessFigures | None:
+def process_stats() -> ProcessStats | None:
     """Return this process's usage, or None outside Linux. Reads only /proc/self, as systemd may hide the rest."""
     stat = _stat("self")
     if stat is None:
         return None
     ticks_per_s = os.sysconf("SC_CLK_TCK")
-    return ProcessFigures(
+    return ProcessStats(
         (int(stat[_USER_TICKS]) + int(stat[_SYSTEM_TICKS])) / ticks_per_s,
         int(stat[_RESIDENT_PAGES]) * mmap.PAGESIZE,
         int(stat[_VIRTUAL_BYTES]),

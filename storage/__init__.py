@@ -6,7 +6,7 @@ all other state. See ARCHITECTURE.md and docs/glossary.md.
 """
 
 from penstock.storage.commit import Committer
-from penstock.storage.copying import Figures, check_room, compact, figures
+from penstock.storage.copying import StoreFootprint, check_room, compact, footprint
 from penstock.storage.env import StoreOptions
 from penstock.storage.errors import (
     AppendFailedError,
@@ -71,8 +71,8 @@ __all__ = [
     "BatchSummary",
     "CheckpointHighWatermark",
     "CommitFailedError",
-    "Compact",
     "Committer",
+    "Compact",
     "CreateLog",
     "DamagedBlockError",
     "DamagedStoreError",
@@ -81,7 +81,6 @@ __all__ = [
     "EpochEnd",
     "EpochStart",
     "ExpireProducers",
-    "Figures",
     "Flush",
     "ForeignStoreError",
     "ForgetStarts",
@@ -109,6 +108,7 @@ __all__ = [
     "StaleEpochError",
     "StorageError",
     "Store",
+    "StoreFootprint",
     "StoreFullError",
     "StoreIdentity",
     "StoreLockedError",
@@ -119,5 +119,5 @@ __all__ = [
     "Writer",
     "check_room",
     "compact",
-    "figures",
+    "footprint",
 ]

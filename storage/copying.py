@@ -35,7 +35,7 @@ MARGIN = 1.05
 MARGIN_BYTES = 1024 * 1024
 
 
-class Figures(NamedTuple):
+class StoreFootprint(NamedTuple):
     """The disk space that a store uses, in bytes."""
 
     used_bytes: int
@@ -53,7 +53,7 @@ class Figures(NamedTuple):
         return int((self.used_bytes if self.state_bytes is None else self.state_bytes) * MARGIN) + MARGIN_BYTES
 
 
-def figures(environment: StoreEnvironment, segments: SegmentTable | None = None) -> Figures:
+def footprint(environment: StoreEnvironment, segments: SegmentTable | None = None) -> StoreFootprint:
     """Measure an open store. Any thread may do it. With the store's table of `segments`, it does not take long."""
     with environment.reading(), environment.begin() as txn:
         state_bytes = environment.used_bytes(txn)
@@ -62,20 +62,20 @@ def figures(environment: StoreEnvironment, segments: SegmentTable | None = None)
             segments.update(read_segment_rows(ChecksummedRows(txn, environment.db)))
     other_files_bytes = segments.file_bytes + (environment.path / JOURNAL_FILE).stat().st_size
     disk = min(environment.disk_bytes(), environment.paged_bytes()) + other_files_bytes
-    return Figures(
+    return StoreFootprint(
         state_bytes + max(0, other_files_bytes - segments.deleted_bytes), disk, environment.free_bytes(), state_bytes
     )
 
 
-def check_room(found: Figures, path: Path) -> None:
+def check_room(found: StoreFootprint, path: Path) -> None:
     """Raise StoreFullError if there is no space for a copy beside the store."""
     if found.free_bytes < found.needed_bytes:
         text = f"a copy of the store at {path} needs {found.needed_bytes} bytes, but its file system has"
         raise StoreFullError(f"{text} {found.free_bytes}; free space, or delete or trim topics first")
 
 
-def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) -> tuple[Figures, Figures]:
-    """Shrink a closed store as far as possible. Return the figures before and after.
+def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) -> tuple[StoreFootprint, StoreFootprint]:
+    """Shrink a closed store as far as possible. Return its footprint before and after.
 
     Raises the errors of `Store.open`, StoreFullError if there is no space, DamagedStoreError, CommitFailedError, and
     StorageError if the disk failed the copy. The store then has the same content as before.
@@ -83,10 +83,10 @@ def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) ->
     store = Store.open(path, options, node_id=node_id)
     environment = store.environment
     try:
-        before = figures(store.environment, store.segments)
+        before = footprint(store.environment, store.segments)
         check_room(before, path)
         _tidy(store)
-        tidied = figures(store.environment, store.segments)
+        tidied = footprint(store.environment, store.segments)
         check_room(tidied, path)
         try:
             _log.info("copying the %d bytes in use of the state store at %s", tidied.state_bytes, path)
@@ -111,7 +111,7 @@ def _tidy(store: Store) -> None:
     committer = Committer(store)
     store.checkpoints.rewrites_all = True
     _sweep(store, committer)
-    sizes = figures(store.environment, store.segments)
+    sizes = footprint(store.environment, store.segments)
     if sizes.free_bytes < sizes.needed_bytes + 2 * store.pending_bytes:  # for the journal's batches, twice
         _log.warning("there is no room to empty the journal, so it may still have deleted records")
         return
@@ -126,10 +126,10 @@ def _sweep(store: Store, committer: Committer) -> None:
         store.room.update()
 
 
-def _measure(path: Path, options: StoreOptions, node_id: int | None) -> Figures:
+def _measure(path: Path, options: StoreOptions, node_id: int | None) -> StoreFootprint:
     store = Store.open(path, options, node_id=node_id)
     try:
-        return figures(store.environment, store.segments)
+        return footprint(store.environment, store.segments)
     finally:
         store.close()
 

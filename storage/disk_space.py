@@ -90,7 +90,7 @@ class DiskSpaceStats(NamedTuple):
 
 
 class DiskSpaceGuard:
-    """The check of what is in use against the capacity. Any thread may read `state` and `figures`."""
+    """The check of what is in use against the capacity. Any thread may read `state` and `stats`."""
 
     segment_refusal = ""
     """Why writes of segments keep failing (see REFUSED_SECONDS), or "" if they do not. Any thread may read it."""
@@ -136,7 +136,7 @@ class DiskSpaceGuard:
         return capacity
 
     @property
-    def figures(self) -> DiskSpaceStats:
+    def stats(self) -> DiskSpaceStats:
         """What `broker list` shows."""
         return DiskSpaceStats(self._needed, self._capacity, self._disk, self._free)
 

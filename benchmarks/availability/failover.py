@@ -202,7 +202,7 @@ async def measure(arguments: argparse.Namespace, cluster: DevCluster) -> tuple[l
 
 
 def report(tries: list[Try], load: Load) -> None:
-    """Print the figures."""
+    """Print the statistics."""
     for name, some in (
         ("all", tries),
         ("plain node", [one for one in tries if not one.was_controller]),

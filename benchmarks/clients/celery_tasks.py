@@ -41,7 +41,7 @@ RATE = "tasks a second"
 PAUSE_S = 0.03
 """Between lone tasks: longer than one takes."""
 
-Figures = dict[str, float]
+Stats = dict[str, float]
 """What one broker has reached in one turn, by name."""
 
 
@@ -52,16 +52,16 @@ class Contender:
     pids: Sequence[int]
     site: Site
 
-    def turn(self, callers: Sequence[int], tasks: int, lone: int) -> Figures:
+    def turn(self, callers: Sequence[int], tasks: int, lone: int) -> Stats:
         """Measure everything once."""
-        figures: Figures = {}
+        stats: Stats = {}
         for count in callers:
-            figures |= {f"{count} calling, {name}": value for name, value in self._rate(count, tasks).items()}
+            stats |= {f"{count} calling, {name}": value for name, value in self._rate(count, tasks).items()}
         waits_ms = [1000 * (start.started_at - start.called_at) for start in self.site.call(1, lone, PAUSE_S)]
         percentiles = statistics.quantiles(waits_ms, n=100, method="inclusive")
-        return figures | {"wait in ms, p50": percentiles[49], "wait in ms, p95": percentiles[94]}
+        return stats | {"wait in ms, p50": percentiles[49], "wait in ms, p95": percentiles[94]}
 
-    def _rate(self, callers: int, tasks: int) -> Figures:
+    def _rate(self, callers: int, tasks: int) -> Stats:
         before = self._cpu_s()
         starts = self.site.call(callers, tasks // callers)
         seconds = max(start.started_at for start in starts) - min(start.called_at for start in starts)
@@ -89,15 +89,15 @@ def contenders(folder: Path, shape: Shape) -> Iterator[dict[str, Contender]]:
         yield found
 
 
-def measure(brokers: Mapping[str, Contender], asked: argparse.Namespace) -> dict[str, list[Figures]]:
-    """Let the brokers take their turns, and return the figures of each."""
-    turns: dict[str, list[Figures]] = defaultdict(list)
+def measure(brokers: Mapping[str, Contender], asked: argparse.Namespace) -> dict[str, list[Stats]]:
+    """Let the brokers take their turns, and return the statistics of each."""
+    turns: dict[str, list[Stats]] = defaultdict(list)
     for broker in brokers.values():
         broker.turn(asked.callers, asked.tasks, lone=2)
     for turn in range(asked.turns):
         for name in reversed(list(brokers)) if turn % 2 else brokers:
-            turns[name].append(figures := brokers[name].turn(asked.callers, asked.tasks, asked.lone))
-            rates = " and ".join(f"{value:,.0f}" for figure, value in figures.items() if figure.endswith(RATE))
+            turns[name].append(stats := brokers[name].turn(asked.callers, asked.tasks, asked.lone))
+            rates = " and ".join(f"{value:,.0f}" for statistic, value in stats.items() if statistic.endswith(RATE))
             print(f"{turn + 1}: {name}: {rates} {RATE}", flush=True)
     return turns
 
@@ -124,14 +124,14 @@ def _idle_ms(pids: Sequence[int], seconds: float) -> list[float]:
     return [1000 * (time.clock_gettime(clock) - cpu_s) / seconds for clock, cpu_s in zip(clocks, before, strict=True)]
 
 
-def report(turns: Mapping[str, Sequence[Figures]]) -> Iterator[str]:
+def report(turns: Mapping[str, Sequence[Stats]]) -> Iterator[str]:
     """Return the lines of the summary."""
-    for figure in turns[REDIS][0]:
-        yield figure
+    for statistic in turns[REDIS][0]:
+        yield statistic
         for name, its in turns.items():
-            line = f"  {name}: {_spread([turn[figure] for turn in its])}"
-            if figure.endswith(RATE) and name != REDIS:
-                ratios = [ours[figure] / theirs[figure] for ours, theirs in zip(its, turns[REDIS], strict=True)]
+            line = f"  {name}: {_spread([turn[statistic] for turn in its])}"
+            if statistic.endswith(RATE) and name != REDIS:
+                ratios = [ours[statistic] / theirs[statistic] for ours, theirs in zip(its, turns[REDIS], strict=True)]
                 line += f"; over {REDIS} {_spread(ratios)}"
             yield line
 

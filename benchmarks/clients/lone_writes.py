@@ -7,8 +7,8 @@ is that of the client's process, with gRPC's threads. Each other checkout needs 
 same nodes, which are this checkout's. They stay up and take turns, every second time backwards, after a turn that is
 not counted.
 
-The summary has the median and the range of the turns. A ratio compares the figures of one turn with those of the first
-checkout in --against, or else of this one. The control is a second process with that same code.
+The summary has the median and the range of the turns. A ratio compares the statistics of one turn with those of the
+first checkout in --against, or else of this one. The control is a second process with that same code.
 """
 
 import argparse
@@ -27,12 +27,12 @@ from penstock.client import blocking
 WRITER = Path(__file__).with_name("lone_writer.py")
 TOPIC = "lone"
 KINDS = ("blocking", "asyncio")
-FIGURES = ("ms of CPU for a write", "ms for a write, p50")
+STATS = ("ms of CPU for a write", "ms for a write, p50")
 THIS, CONTROL = "this checkout", "control"
 
 Writer = subprocess.Popen[str]
 Turns = Mapping[str, Sequence[float]]
-"""One figure of each turn, by the name of the checkout. Ratios are over the first."""
+"""One statistic of each turn, by the name of the checkout. Ratios are over the first."""
 
 
 @contextmanager
@@ -47,7 +47,7 @@ def writer(python: str, bootstrap: str, kind: str) -> Iterator[Writer]:
 
 
 def turn_of(process: Writer, writes: int, pause_ms: float) -> list[float]:
-    """Let a client write, and return its FIGURES. Raises RuntimeError if it has failed."""
+    """Let a client write, and return its STATS. Raises RuntimeError if it has failed."""
     print(writes, pause_ms / 1000, file=process.stdin, flush=True)
     if not (answer := process.stdout and process.stdout.readline()):
         raise RuntimeError("a client has failed")
@@ -62,8 +62,8 @@ def measure(writers: Mapping[tuple[str, str], Writer], asked: argparse.Namespace
     for turn in range(asked.turns):
         for kind, name in reversed(list(writers)) if turn % 2 else writers:
             values = turn_of(writers[kind, name], asked.writes, asked.pause_ms)
-            for figure, value in zip(FIGURES, values, strict=True):
-                results[f"{kind}, {figure}"][name].append(value)
+            for statistic, value in zip(STATS, values, strict=True):
+                results[f"{kind}, {statistic}"][name].append(value)
     return results
 
 

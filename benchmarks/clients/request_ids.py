@@ -39,7 +39,7 @@ def id_bytes(cluster: DevCluster) -> float:
 
 
 async def send(cluster: DevCluster, records: int, what: str) -> None:
-    """Send the records with the ids from 0 on, and print the figures."""
+    """Send the records with the ids from 0 on, and print the statistics."""
     async with Producer(cluster.bootstrap) as producer:
         began_s, own_s, cpu_s = time.perf_counter(), time.process_time(), nodes_cpu_s(cluster)
         for first in range(0, records, AT_ONCE):

@@ -1,4 +1,4 @@
-"""Checks that a benchmark writes to a real disk, and measures its fsync, on which every figure depends."""
+"""Checks that a benchmark writes to a real disk, and measures its fsync, on which every statistic depends."""
 
 import os
 import tempfile

@@ -203,7 +203,7 @@ def _line(name: str, gaps: Iterable[float]) -> str:
 
 
 def report(arguments: argparse.Namespace, rounds: list[Round]) -> None:
-    """Print the figures."""
+    """Print the statistics."""
     share = arguments.partitions / (arguments.members + 1)
     print(f"one more than {arguments.members} members over {arguments.partitions} partitions, {len(rounds)} times")
     print(f"moved: {', '.join(str(one.moved) for one in rounds)} (its fair share: {share:.1f})")

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from statistics import median
 
-from benchmarks.features.results import GROWTH, Cost, Figure, Method, RowResult
+from benchmarks.features.results import GROWTH, Cost, Method, RowResult, Statistic
 
 _LEFT, _RIGHT = "---", "---:"
 _COLUMNS = {
@@ -24,14 +24,14 @@ def line(row: RowResult) -> str:
 
 
 def markdown(rows: Sequence[RowResult], before: Sequence[RowResult] = ()) -> list[str]:
-    """Return the table, and its notes. With `before`, a last column has the same rows' figures of another run."""
+    """Return the table, and its notes. With `before`, a last column has the same rows' statistics of another run."""
     earlier = {row.name: row for row in before}
     lines = [_line([*_cells(row), _before(earlier.get(row.name))]) if before else line(row) for row in rows]
     return [*head(has_before=bool(before)), *lines, *notes(rows)]
 
 
 def notes(rows: Sequence[RowResult]) -> list[str]:
-    """Return what follows the table: the rows that have no figures, with the reason."""
+    """Return what follows the table: the rows that have no statistics, with the reason."""
     found = [f"- `{row.name}` was skipped: {row.skipped}" for row in rows if row.skipped]
     found += [f"- `{row.name}` failed: {' '.join(row.error.split())}" for row in rows if row.error]
     return ["", *found] if found else []
@@ -50,7 +50,7 @@ def _cells(row: RowResult) -> list[str]:
     ours = [row.cost(one.ours) for one in row.rounds]
     theirs = [row.cost(one.baseline) for one in row.rounds if one.baseline]
     unit = f"with {GROWTH * row.n:,} {row.unit}s" if row.method is Method.AMONG else f"a {row.unit}"
-    ratio, growth = (_spread(row.values(figure)) for figure in (Figure.RATIO, Figure.GROWTH))
+    ratio, growth = (_spread(row.values(statistic)) for statistic in (Statistic.RATIO, Statistic.GROWTH))
     return [name, row.title, f"{_parts(ours)} {unit}", row.against, _parts(theirs), ratio, growth, _aim(row)]
 
 
@@ -64,22 +64,22 @@ def _parts(costs: Sequence[Cost]) -> str:
 def _aim(row: RowResult) -> str:
     if row.aim is None:
         return ""
-    most, figure = row.aim
-    aim = f"{duration(most)} from start to end" if figure is Figure.ELAPSED else f"{figure} {most:g}"
-    if not (values := row.values(figure)):
+    most, statistic = row.aim
+    aim = f"{duration(most)} from start to end" if statistic is Statistic.ELAPSED else f"{statistic} {most:g}"
+    if not (values := row.values(statistic)):
         return aim
     verdict = "met" if median(values) <= most else "**missed**"
-    return f"{aim}: {verdict}" + (f" with {duration(median(values))}" if figure is Figure.ELAPSED else "")
+    return f"{aim}: {verdict}" + (f" with {duration(median(values))}" if statistic is Statistic.ELAPSED else "")
 
 
 def _before(row: RowResult | None) -> str:
-    """Return the figure that has the aim. Without one, that is the ratio, or else the growth."""
+    """Return the statistic that has the aim. Without one, that is the ratio, or else the growth."""
     if row is None:
         return ""
-    figure = row.aim.figure if row.aim else Figure.RATIO if row.against else Figure.GROWTH
-    if not (values := row.values(figure)):
+    statistic = row.aim.statistic if row.aim else Statistic.RATIO if row.against else Statistic.GROWTH
+    if not (values := row.values(statistic)):
         return ""
-    return duration(median(values)) if figure is Figure.ELAPSED else f"{figure} {_number(median(values))}"
+    return duration(median(values)) if statistic is Statistic.ELAPSED else f"{statistic} {_number(median(values))}"
 
 
 def _spread(values: Sequence[float]) -> str:

@@ -1,4 +1,4 @@
-"""What was measured, the figures that follow from it, and its form in JSON. Pure."""
+"""What was measured, the statistics that follow from it, and its form in JSON. Pure."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,7 +25,7 @@ class Method(StrEnum):
         return (n,) if self is Method.ONCE else (n, GROWTH * n)
 
 
-class Figure(StrEnum):
+class Statistic(StrEnum):
     """What an aim limits."""
 
     RATIO = "ratio"
@@ -37,10 +37,10 @@ class Figure(StrEnum):
 
 
 class Aim(NamedTuple):
-    """The most that a figure's median should be."""
+    """The most that a statistic's median should be."""
 
     most: float
-    figure: Figure = Figure.RATIO
+    statistic: Statistic = Statistic.RATIO
 
 
 class Cost(NamedTuple):
@@ -93,11 +93,11 @@ class RowResult:
             return Cost(*((more - less) / ((GROWTH - 1) * self.n) for less, more in zip(*turns, strict=True)))
         return turns[-1] if self.method is Method.AMONG else Cost(*(seconds / self.n for seconds in turns[0]))
 
-    def values(self, figure: Figure) -> list[float]:
-        """Return a figure of each round. A round has no quotient if noise leaves one of its costs at 0 or below."""
-        if figure is Figure.ELAPSED:
+    def values(self, statistic: Statistic) -> list[float]:
+        """Return a statistic of each round. A round has no quotient if noise leaves one of its costs at 0 or below."""
+        if statistic is Statistic.ELAPSED:
             return [self.cost(one.ours).elapsed_s for one in self.rounds]
-        if figure is Figure.GROWTH:
+        if statistic is Statistic.GROWTH:
             pairs = [(one.ours[1], one.ours[0]) for one in self.rounds if self.method is not Method.ONCE]
         else:
             pairs = [(self.cost(one.ours), self.cost(one.baseline)) for one in self.rounds if one.baseline]
@@ -106,7 +106,7 @@ class RowResult:
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> Self:
         """Return the result whose `asdict` has passed through JSON."""
-        aim = fields["aim"] and Aim(fields["aim"][0], Figure(fields["aim"][1]))
+        aim = fields["aim"] and Aim(fields["aim"][0], Statistic(fields["aim"][1]))
         rounds = [Round(*([Cost(*turn) for turn in side] for side in sides)) for sides in fields["rounds"]]
         return cls(**{**fields, "method": Method(fields["method"]), "aim": aim, "rounds": rounds})
 

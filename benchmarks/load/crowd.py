@@ -95,7 +95,7 @@ def _work(servers: str, count: int, buffer_bytes: int, pipe: Connection) -> None
 
 
 class Round(NamedTuple):
-    """The figures of a round. All but the first two are for one MB."""
+    """The statistics of a round. All but the first two are for one MB."""
 
     mb_s: float
     batch_kb: float
@@ -165,8 +165,8 @@ def by_turns(groups: dict[str, Producers], seconds: float, turns: int) -> dict[s
     _print_row("", TITLES)
     for turn in range(turns):
         for name in names:
-            rounds[name].append(figures := groups[name].round(seconds))
-            _print_row(f"{turn + 1}: {name}", [f"{figure:.1f}" for figure in figures])
+            rounds[name].append(stats := groups[name].round(seconds))
+            _print_row(f"{turn + 1}: {name}", [f"{statistic:.1f}" for statistic in stats])
         names.append(names.pop(0))
     return rounds
 

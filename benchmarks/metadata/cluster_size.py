@@ -74,7 +74,7 @@ class Work(NamedTuple):
 
 
 class Row(NamedTuple):
-    """The figures of one cluster."""
+    """The statistics of one cluster."""
 
     nodes: int
     rest: Work

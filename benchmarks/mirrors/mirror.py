@@ -93,10 +93,10 @@ def lags(sites: Sites, form: Form) -> Iterator[str]:
     yield f"\nlag in ms at {RATE} records/s\n{'':16}{'p50':>7}{'p99':>7}{'max':>7}{'rate':>7}  {'aim':8}cores"
     for way in (KAFKA, PENSTOCK):
         latency, rate, cores = sites.follow(way, RATE, form.lag_s)
-        figures = (latency.percentile(50), latency.percentile(99), latency.max_us / 1000, rate)
+        stats = (latency.percentile(50), latency.percentile(99), latency.max_us / 1000, rate)
         is_met = latency.max_us < AIM_LAG_MS * 1000 and rate >= 0.95 * RATE
         used = ", ".join(f"{name} {share:.2f}" for name, share in cores.items())
-        yield f"{way:16}{''.join(f'{figure:7.0f}' for figure in figures)}  {_met(is_met):8}{used}"
+        yield f"{way:16}{''.join(f'{statistic:7.0f}' for statistic in stats)}  {_met(is_met):8}{used}"
 
 
 def memory(sites: Sites, form: Form) -> Iterator[str]:

@@ -173,7 +173,7 @@ def size(run: RowRun) -> Iterator[Line]:
 
         def turn() -> Turn:
             rate = nodes.by_key(KeyLoad(topic, "key_reads", sample(keys, SAMPLED_KEYS), run.seconds, clients=1))
-            return rate._replace(figure=1e6 / rate.figure)
+            return rate._replace(statistic=1e6 / rate.statistic)
 
         return Side(nodes.pids, turn)
 
@@ -195,11 +195,11 @@ def measured(line: Line, rounds: int) -> str:
             os.environ[SERVERS_VARIABLE] = " ".join(map(str, sides[at].pids.values()))
             turns[at].append(sides[at].turn())
     ours, other = (side[1:] for side in turns)
-    ratios = [one.figure / two.figure for one, two in zip(ours, other, strict=True)]
-    figures = "".join(f"{median(turn.figure for turn in side):10,.0f}" for side in (ours, other))
+    ratios = [one.statistic / two.statistic for one, two in zip(ours, other, strict=True)]
+    stats = "".join(f"{median(turn.statistic for turn in side):10,.0f}" for side in (ours, other))
     cpu = ", ".join(f"{median(turn.cpu_us for turn in side):.1f}" for side in (ours, other))
     spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-    return f"{line.name:46}{figures}{median(ratios):7.2f}  {spread:16}{line.aim:7}{cpu}"
+    return f"{line.name:46}{stats}{median(ratios):7.2f}  {spread:16}{line.aim:7}{cpu}"
 
 
 def main(arguments: list[str] | None = None) -> None:

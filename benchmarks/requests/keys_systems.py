@@ -46,7 +46,7 @@ class CheckError(Exception):
 class Turn(NamedTuple):
     """The result of one turn."""
 
-    figure: float
+    statistic: float
     """A rate, or a time in µs."""
     cpu_us: float
     """The CPU time of all servers for each record or key, with what they have left to do after the turn."""
@@ -144,7 +144,7 @@ class PenstockKeys:
         return _rate(load)
 
     def by_key(self, load: KeyLoad) -> Turn:
-        """Read or append. The figure is keys a second."""
+        """Read or append. The statistic is keys a second."""
         return _rate(KEY_CLIENT.drive(uvloop.run(self._leaders(load.topic)), load.to_json()), load.per_call)
 
     async def _turn_on_index(self, topic: str) -> None:
@@ -211,5 +211,5 @@ class JetStreamKeys:
             run(JETSTREAM_CLIENT, [action, self._bootstrap], load.to_json())
 
     def by_key(self, load: KeyLoad) -> Turn:
-        """Read or append. The figure is keys a second."""
+        """Read or append. The statistic is keys a second."""
         return _rate(load_of(run(JETSTREAM_CLIENT, ["drive", self._bootstrap], load.to_json())))

@@ -1,4 +1,4 @@
-"""The programs that are Kafka's own tools, with the figures that they print. They raise TurnError."""
+"""The programs that are Kafka's own tools, with the statistics that they print. They raise TurnError."""
 
 import re
 

@@ -22,7 +22,7 @@ HEADINGS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
+class Stats:
     """A system's medians in a row."""
 
     per_second: float
@@ -35,8 +35,8 @@ class Figures:
     """Penstock over this system."""
 
 
-def figures(row: RowResult) -> dict[str, Figures]:
-    """Return the figures of each system that has a good turn, Penstock's first."""
+def stats(row: RowResult) -> dict[str, Stats]:
+    """Return the statistics of each system that has a good turn, Penstock's first."""
     good = {name: [t for t in row.turns if t.system == name and not t.error] for name in (PRODUCT, *HEADINGS)}
     ours = {turn.round_number: turn.speed for turn in good[PRODUCT]}
     found = {}
@@ -44,7 +44,7 @@ def figures(row: RowResult) -> dict[str, Figures]:
         if turns:
             latencies = [turn.latency_ms for turn in turns if turn.latency_ms is not None]
             ratios = (ours[turn.round_number] / turn.speed for turn in turns if turn.round_number in ours)
-            found[system] = Figures(
+            found[system] = Stats(
                 median(turn.count / turn.seconds for turn in turns),
                 median(latencies) if latencies else None,
                 median(turn.servers_cpu_s / turn.count * 1e6 for turn in turns),
@@ -56,14 +56,14 @@ def figures(row: RowResult) -> dict[str, Figures]:
 
 
 def summary(rows: Sequence[RowResult]) -> dict[str, dict[str, object]]:
-    """Return the figures by row and system, as a JSON object."""
-    return {row.name: {system: asdict(own) for system, own in figures(row).items()} for row in rows}
+    """Return the statistics by row and system, as a JSON object."""
+    return {row.name: {system: asdict(own) for system, own in stats(row).items()} for row in rows}
 
 
 def text(row: RowResult) -> Iterator[str]:
     """Yield a line for each system, and one for each turn that failed."""
     yield f"{row.name}: {row.title} (took {row.seconds:.0f} s)"
-    for system, own in figures(row).items():
+    for system, own in stats(row).items():
         cpu = f"CPU for each: servers {own.servers_cpu_us:,.1f} us, client {own.client_cpu_us:,.1f} us"
         cpu += f"; the JVMs compiled for {own.compiling_share:.0%} of theirs" if own.compiling_share else ""
         ratio = f"; penstock over it {_ratio(own.ratio)}" if own.ratio else ""
@@ -74,8 +74,8 @@ def text(row: RowResult) -> Iterator[str]:
 
 
 def markdown(rows: Sequence[RowResult]) -> Iterator[str]:
-    """Yield the lines of a table with Penstock's figure and its ratios."""
-    found = [figures(row) for row in rows]
+    """Yield the lines of a table with Penstock's statistic and its ratios."""
+    found = [stats(row) for row in rows]
     others = [system for system in HEADINGS if any(system in systems for systems in found)]
     yield _line("", "Penstock", *(HEADINGS[system] for system in others))
     yield _line("---", *["---:"] * (1 + len(others)))
@@ -87,7 +87,7 @@ def markdown(rows: Sequence[RowResult]) -> Iterator[str]:
         yield f"Turns that failed, and do not count: {', '.join(failed)}."
 
 
-def _value(own: Figures) -> str:
+def _value(own: Stats) -> str:
     if own.latency_ms is not None:
         return f"{own.latency_ms:.1f} ms"
     return f"{float(f'{own.per_second:.3g}'):,.0f}/s"

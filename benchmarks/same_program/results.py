@@ -23,7 +23,7 @@ class Turn:
     compiling_share: float = 0.0
     """The share of `servers_cpu_s` that the JVMs' compilers took."""
     error: str = ""
-    """Why the turn failed. It then has no figures."""
+    """Why the turn failed. It then has no statistics."""
 
     @property
     def speed(self) -> float:

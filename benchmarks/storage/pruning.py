@@ -55,7 +55,7 @@ def _measure(folder: Path, backups: int, topics: int) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the benchmark, and print its figures."""
+    """Run the benchmark, and print its statistics."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--backups", type=int, nargs="+", default=[2_016, 20_160])
     parser.add_argument("--topics", type=int, default=5, help="the number of lasting topics")

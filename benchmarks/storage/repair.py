@@ -86,7 +86,7 @@ async def _longest_wait_s(bootstrap: str, first: int, last: int) -> float:
 
 
 async def _repair(cluster: DevCluster, leader: int, segment: Path, harm: Callable[[Path, int], None]) -> str:
-    """Damage a segment of the leader, read its records twice, and return the figures."""
+    """Damage a segment of the leader, read its records twice, and return the statistics."""
     content = await asyncio.to_thread(segment.read_bytes)
     positions = {int(found[1]): found.start() for found in RECORD.finditer(content)}  # in the file, by offset
     log = cluster.log_path(leader)

@@ -147,7 +147,7 @@ def _cells(writes: Sequence[Span], windows: Sequence[Span]) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the benchmark, and print its figures."""
+    """Run the benchmark, and print its statistics."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--partitions", type=int, default=1_000)
     parser.add_argument("--groups", type=int, default=100)

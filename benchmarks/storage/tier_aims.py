@@ -54,8 +54,8 @@ class ProcessCost(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class CycleFigures:
-    """The figures of MERGED_RUNS runs, of which the last one merges."""
+class CycleStats:
+    """The statistics of MERGED_RUNS runs, of which the last one merges."""
 
     size: HistorySize
     service: ProcessCost
@@ -172,7 +172,7 @@ async def _produce(cluster: DevCluster, partitions: Sequence[TopicPartition], re
         await asyncio.gather(*sent)
 
 
-def _cycle(cluster: DevCluster, bucket: CountingBucket, size: HistorySize, began_ms: int) -> CycleFigures:
+def _cycle(cluster: DevCluster, bucket: CountingBucket, size: HistorySize, began_ms: int) -> CycleStats:
     command = [sys.executable, "-m", "benchmarks.storage.tier_service", cluster.bootstrap]
     seconds = node_cpu_s = 0.0
     bucket.take_traffic()
@@ -187,7 +187,7 @@ def _cycle(cluster: DevCluster, bucket: CountingBucket, size: HistorySize, began
                 raise SystemExit(f"run {run} of the service has failed")
             seconds, node_cpu_s = seconds + time.monotonic(), node_cpu_s + usage(_pid(cluster)).cpu_s
         used = usage(service.pid)
-    return CycleFigures(size, ProcessCost(seconds, used.cpu_s, used.rss_peak, bucket.take_traffic()), node_cpu_s)
+    return CycleStats(size, ProcessCost(seconds, used.cpu_s, used.rss_peak, bucket.take_traffic()), node_cpu_s)
 
 
 async def _read_some(cluster: DevCluster, size: HistorySize) -> None:
@@ -202,8 +202,8 @@ async def _read_some(cluster: DevCluster, size: HistorySize) -> None:
                 raise SystemExit(f"partition {partition.partition} has no right record at offset {offset}")
 
 
-def measure_service(size: HistorySize, *, with_commands: bool) -> CycleFigures:
-    """Measure one cycle of the service on a history, and print the figures.
+def measure_service(size: HistorySize, *, with_commands: bool) -> CycleStats:
+    """Measure one cycle of the service on a history, and print the statistics.
 
     `with_commands` adds the commands that go through the whole history.
     """
@@ -212,8 +212,8 @@ def measure_service(size: HistorySize, *, with_commands: bool) -> CycleFigures:
             latest = asyncio.run(_attach_history(cluster, bucket, size))
             title = f"{size.partitions:,} partitions, {size.days:,} days, records of {size.record_bytes:,} bytes"
             print(f"\n{title}: {len(bucket):,} objects with {latest.size / 10**9:,.1f} GB of records", flush=True)
-            figures = _cycle(cluster, bucket, size, latest.created_ms)
-            _print_cycle(figures)
+            stats = _cycle(cluster, bucket, size, latest.created_ms)
+            _print_cycle(stats)
             print(f"  a node's restart: {_restart(cluster, bucket)}", flush=True)
             asyncio.run(_read_some(cluster, size))
             if with_commands:
@@ -224,17 +224,17 @@ def measure_service(size: HistorySize, *, with_commands: bool) -> CycleFigures:
                 line = f"backup restore {LOCATION} --attach --take-over --timeout {TIMEOUT_S}"
                 print(f"  backup restore --attach: {_command(cluster, bucket, line)}", flush=True)
                 asyncio.run(_read_some(cluster, size))
-    return figures
+    return stats
 
 
-def _print_cycle(figures: CycleFigures) -> None:
-    service, requests = figures.service, {method: figures.requests(method) for method in DOLLARS_A_MILLION}
+def _print_cycle(stats: CycleStats) -> None:
+    service, requests = stats.service, {method: stats.requests(method) for method in DOLLARS_A_MILLION}
     dollars = sum(count * DOLLARS_A_MILLION[method] for method, count in requests.items()) * RUNS_A_MONTH / 10**6
     kinds = ", ".join(f"{count:.1f} {method}" for method, count in requests.items())
-    times = (seconds / MERGED_RUNS for seconds in (service.seconds, service.cpu_s, figures.node_cpu_s))
+    times = (seconds / MERGED_RUNS for seconds in (service.seconds, service.cpu_s, stats.node_cpu_s))
     print(f"  peak memory of the service: {service.peak_bytes / MIB:.0f} MiB")
     print(f"  requests of a run: {sum(requests.values()):.0f} ({kinds}), ${dollars:.2f} a month")
-    print(f"  for each byte of a value: {figures.ratio('PUT'):.2f} uploaded, {figures.ratio('GET'):.2f} read")
+    print(f"  for each byte of a value: {stats.ratio('PUT'):.2f} uploaded, {stats.ratio('GET'):.2f} read")
     print("  a run takes {:.1f} s, with {:.1f} s of the service's CPU and {:.1f} s of the node's".format(*times))
     for kind, count in sorted(service.traffic.requests.items()):
         kilobytes = service.traffic.sizes[kind] / MERGED_RUNS / 1000

@@ -75,7 +75,7 @@ def show_clients(settings: Settings, found: Sequence[BrokerClients]) -> int:
         rows.append(_row(others, (OTHERS, None), exact=exact))
     document: dict[str, Any] = {
         "clients": [_document(one) for one in clients],
-        "others": None if others is None else {name: _document(others)[name] for name in _FIGURES},
+        "others": None if others is None else {name: _document(others)[name] for name in _STATS},
     }
     if errors:
         document["errors"] = {node: error_document(error) for node, error in errors.items()}
@@ -86,11 +86,11 @@ def show_clients(settings: Settings, found: Sequence[BrokerClients]) -> int:
     return EXIT_FAILED if errors else EXIT_OK
 
 
-_FIGURES = ("produced_bytes_per_s", "consumed_bytes_per_s", "requests_per_s", "busy_percent")
+_STATS = ("produced_bytes_per_s", "consumed_bytes_per_s", "requests_per_s", "busy_percent")
 
 
 def _document(usage: ClientUsage) -> dict[str, Any]:
-    return asdict(usage) | {name: round(getattr(usage, name), 1) for name in _FIGURES}
+    return asdict(usage) | {name: round(getattr(usage, name), 1) for name in _STATS}
 
 
 def _row(usage: ClientUsage, who: tuple[str, str | None], *, exact: bool) -> tuple[Cell, ...]:
@@ -102,6 +102,6 @@ def _row(usage: ClientUsage, who: tuple[str, str | None], *, exact: bool) -> tup
         usage.protocol or None,
         ", ".join(addresses) + more or None,
         usage.connections or None,
-        *(round(getattr(usage, name)) for name in _FIGURES),
+        *(round(getattr(usage, name)) for name in _STATS),
         ", ".join(usage.slowed_by) or None,
     )

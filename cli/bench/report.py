@@ -1,4 +1,4 @@
-"""The results of a benchmark: the counters of each phase, and the report as figures and as a JSON document. Pure."""
+"""The results of a benchmark: the counters of each phase, and the report as statistics and as a JSON document. Pure."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -179,11 +179,11 @@ def _node_use(before: BrokerUsage | None, after: BrokerUsage, seconds: float) ->
 def latency_document(latency: LatencyMeasurement) -> dict[str, Any]:
     """Return a latency as a JSON object. The histogram has rows with an upper bound in us and a count."""
     histogram = latency.histogram
-    figures: dict[str, Any] = {"from": latency.start, "to": latency.end, "samples": histogram.count}
+    stats: dict[str, Any] = {"from": latency.start, "to": latency.end, "samples": histogram.count}
     if histogram.count:
-        figures |= {f"{name}_ms": histogram.percentile(percent) for name, percent in PERCENTILES.items()}
-        figures |= {"max_ms": histogram.max_us / 1000, "mean_ms": round(histogram.mean_ms, 3)}
-    return figures | {"histogram_us": histogram.to_json()}
+        stats |= {f"{name}_ms": histogram.percentile(percent) for name, percent in PERCENTILES.items()}
+        stats |= {"max_ms": histogram.max_us / 1000, "mean_ms": round(histogram.mean_ms, 3)}
+    return stats | {"histogram_us": histogram.to_json()}
 
 
 def document(report: BenchmarkReport) -> dict[str, Any]:

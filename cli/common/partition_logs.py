@@ -102,7 +102,7 @@ class PartitionLogSizes:
             for node, log in zip(one.replicas, self._replicas(topic, one), strict=True):
                 role = "leader" if node == one.leader else "in sync" if node in one.isr else "behind"
                 compacts = "compact" in topic.config.cleanup_policy
-                rows.append((topic.name, one.partition, node, role, *_figures(log, compacts=compacts)))
+                rows.append((topic.name, one.partition, node, role, *_stats(log, compacts=compacts)))
         return OutputTable(REPLICA_COLUMNS, rows)
 
     def _replicas(self, topic: TopicDescription, partition: PartitionDescription) -> list[LogDescription | None]:
@@ -115,7 +115,7 @@ def _asked(partition: PartitionDescription, all_replicas: bool) -> Iterable[int]
     return () if partition.leader is None else (partition.leader,)
 
 
-def _figures(log: LogDescription | None, *, compacts: bool) -> tuple[int | None, ...]:
+def _stats(log: LogDescription | None, *, compacts: bool) -> tuple[int | None, ...]:
     if log is None:
         return (None,) * 6
     cleaned = (log.cleaned_offset, log.dirty_bytes) if compacts else (None, None)
@@ -128,15 +128,13 @@ def show_logs(settings: Settings, found: Sequence[BrokerLogs], compacted: Mappin
     for one in found:
         for log in one.logs:
             role = "stray" if log.stray else "leader" if log.leader else "follower"
-            figures = _figures(log, compacts=compacted.get(log.topic_id, True))
-            rows.append(
-                (one.node_id, log.topic or log.topic_id.hex(), log.partition, role, *figures, log.producer_bytes)
-            )
+            stats = _stats(log, compacts=compacted.get(log.topic_id, True))
+            rows.append((one.node_id, log.topic or log.topic_id.hex(), log.partition, role, *stats, log.producer_bytes))
     errors = {str(one.node_id): one.error for one in found if one.error is not None}
     document: dict[str, Any] = {"logs": [log_document(log) for one in found for log in one.logs]}
     if errors:
         document["errors"] = {node: error_document(error) for node, error in errors.items()}
-    # The first four of REPLICA_COLUMNS are the same, in another order. The rest are the figures of a log.
+    # The first four of REPLICA_COLUMNS are the same, in another order. The rest are the statistics of a log.
     columns = ("node", "topic", "partition", "role", *REPLICA_COLUMNS[4:], "producer_bytes")
     show(settings, document, OutputTable(columns, rows))
     if not settings.is_json:

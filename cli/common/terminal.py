@@ -1,4 +1,4 @@
-"""Output that is only for a terminal: escaping of control characters, and bars for figures and progress."""
+"""Output that is only for a terminal: escaping of control characters, and bars for statistics and progress."""
 
 import errno
 import io
@@ -103,7 +103,7 @@ def outlive_terminal() -> None:
             guard.terminal = io.TextIOWrapper(file, stream.encoding, stream.errors, line_buffering=True)
 
 
-# ---- Bars for figures on a terminal: of blocks, or of ASCII characters where the terminal has no others.
+# ---- Bars for statistics on a terminal: of blocks, or of ASCII characters where the terminal has no others.
 
 _EIGHTHS = " ▏▎▍▌▋▊▉█"
 _MIN_BAR_WIDTH = 8

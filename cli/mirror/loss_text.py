@@ -20,11 +20,11 @@ ALIVE_MS = 3_000
 
 def loss_table(result: ForcedPromotion, *, exact: bool) -> OutputTable:
     """Return a table with a row for each partition. With `exact`, times are in ms, for programs."""
-    rows = [(*_figures(one), one.complete_ms if exact else _ago(one)) for one in result.partitions]
+    rows = [(*_stats(one), one.complete_ms if exact else _ago(one)) for one in result.partitions]
     return OutputTable((*COLUMNS, "complete_ms" if exact else "complete"), rows)
 
 
-def _figures(one: ForcedPartition) -> tuple[Cell, ...]:
+def _stats(one: ForcedPartition) -> tuple[Cell, ...]:
     missing = None if one.end is None or one.source_end is None else one.missing_records
     return *one.partition, one.end, one.source_end, missing
 
@@ -37,7 +37,7 @@ def loss_document(result: ForcedPromotion) -> list[dict[str, Any]]:
     """Return an object for each partition."""
     return [
         {
-            **dict(zip(COLUMNS, _figures(one), strict=True)),
+            **dict(zip(COLUMNS, _stats(one), strict=True)),
             "complete_ms": one.complete_ms,
             "problem": one.problem or None,
             "may_lack_tombstones": one.may_lack_tombstones,

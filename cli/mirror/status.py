@@ -171,7 +171,7 @@ def _row(topic: pb.MirroredTopic) -> dict[str, Any]:
 def _partition_row(topic: pb.MirroredTopic, index: int) -> dict[str, Any]:
     state = topic.partitions[index]
     report = state.progress
-    figures = {
+    stats = {
         "end": report.end_offset,
         "source_end": report.source_end_offset,
         "behind_records": state.lag.records if state.lag.HasField("records") else None,
@@ -180,7 +180,7 @@ def _partition_row(topic: pb.MirroredTopic, index: int) -> dict[str, Any]:
     return {
         "topic": topic.name,
         "partition": index,
-        **(figures if state.HasField("progress") else dict.fromkeys(figures)),
+        **(stats if state.HasField("progress") else dict.fromkeys(stats)),
         "stopped": _word(pb.MirrorStopCause, report.stop_cause, "MIRROR_STOP_CAUSE_") if report.stop_cause else None,
         "problem": report.problem or None,
         "offsets_behind_ms": report.offsets_behind_ms + report.age_ms if report.offsets_have_caught_up else None,

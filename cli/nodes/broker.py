@@ -72,7 +72,7 @@ async def node_epoch_of(admin: Admin, node_id: int) -> int:
 
 
 async def until_back(admin: Admin, before: StoreRoom, former_epoch: int, limit_s: float | None) -> StoreRoom:
-    """Wait until the node is back and in sync. Returns its new figures. Raises RequestTimeoutError."""
+    """Wait until the node is back and in sync. Returns its new statistics. Raises RequestTimeoutError."""
     wait_s = limit_s or COMPACTION_PATIENCE_S + before.used_bytes / SLOWEST_BYTES
     deadline = time.monotonic() + wait_s
     last_text = ""
@@ -243,10 +243,10 @@ STORE_FIELDS = ("store_used_bytes", "store_capacity_bytes", "store_disk_bytes", 
 
 
 def _store_document(broker: BrokerDescription, usage: BrokerUsage | None) -> dict[str, Any]:
-    """Return the node's own figures for its store. If it does not answer, return nulls and the metadata's state."""
+    """Return the node's own statistics for its store. If it does not answer, return nulls and the metadata's state."""
     state = None if usage is None else usage.store_state
-    figures = {name: getattr(usage, name, None) for name in (*STORE_FIELDS, "store_checked_ms")}
-    return {"store_state": state or broker.store_state, **figures}
+    stats = {name: getattr(usage, name, None) for name in (*STORE_FIELDS, "store_checked_ms")}
+    return {"store_state": state or broker.store_state, **stats}
 
 
 def _store_cells(usage: BrokerUsage | None) -> tuple[Cell, ...]:

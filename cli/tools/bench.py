@@ -105,8 +105,8 @@ def _rows(report: BenchmarkReport) -> list[tuple[Cell, ...]]:
 
 def _latency_row(latency: LatencyMeasurement) -> tuple[Cell, ...]:
     histogram = latency.histogram
-    figures = [histogram.percentile(percent) for percent in PERCENTILES.values()] + [histogram.max_us / 1000]
-    cells = [f"{figure:,.2f}" if histogram.count else None for figure in figures]
+    stats = [histogram.percentile(percent) for percent in PERCENTILES.values()] + [histogram.max_us / 1000]
+    cells = [f"{statistic:,.2f}" if histogram.count else None for statistic in stats]
     return (f"{latency.start} to {latency.end}", histogram.count, *cells)
 
 

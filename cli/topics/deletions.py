@@ -55,7 +55,7 @@ class DeletionEstimate:
 
     planned: TopicDescription
     _lines: list[str] = field(default_factory=list)
-    _figures: dict[str, int | None] = field(default_factory=lambda: {"records": None, "bytes": None})
+    _stats: dict[str, int | None] = field(default_factory=lambda: {"records": None, "bytes": None})
     _why_unknown: str = ""
     _before: dict[int, int] = field(default_factory=dict)
     _finished: bool = False
@@ -94,12 +94,12 @@ class DeletionEstimate:
         lines += [f"it is not known how much this change deletes from topic {name}: {why}"] if why else []
         if self.deletes_events:
             lines.append(f"topic {name} has key_index: once records are deleted or compacted, {WRONG_STATES}")
-        return DeletionWarning("\n".join(lines), {"deletes": {**self._figures, "is_known": not why}}) if lines else None
+        return DeletionWarning("\n".join(lines), {"deletes": {**self._stats, "is_known": not why}}) if lines else None
 
     @property
     def deletes_any(self) -> bool:
         """Whether records may go that the topic has, whatever its queues do."""
-        return bool(self._why_unknown or self._figures["records"] or self._figures["bytes"])
+        return bool(self._why_unknown or self._stats["records"] or self._stats["bytes"])
 
     @property
     def records(self) -> RecordDeletion:
@@ -131,7 +131,7 @@ class DeletionEstimate:
     async def _count_records(self, admin: Admin, leaders: dict[int, int], first_kept: Place, how: str) -> None:
         positions: tuple[Place, ...] = "earliest", first_kept, "latest"
         starts, self._before, ends = [await offsets_at(admin, self.planned.name, at, leaders) for at in positions]
-        count = self._figures["records"] = sum(self._before[index] - starts[index] for index in leaders)
+        count = self._stats["records"] = sum(self._before[index] - starts[index] for index in leaders)
         if count > 0:
             self._lines.append(f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}")
 
@@ -141,7 +141,7 @@ class DeletionEstimate:
         sizes = {log.partition: log.total_bytes for log in logs}
         # Sizes tell no offsets, so any record of a partition that is too large may go.
         self._before |= {index: MAX_OFFSET for index, size in sizes.items() if size > limit}
-        count = self._figures["bytes"] = sum(max(0, size - limit) for size in sizes.values())
+        count = self._stats["bytes"] = sum(max(0, size - limit) for size in sizes.values())
         if count > 0:
             more = ", and what is older than retention_ms behind them" if has_age_limit else ""
             self._lines.append(f"up to {count:,} of {sum(sizes.values()):,} bytes, by the size of the partitions{more}")

@@ -173,7 +173,7 @@ def document(topic: str, spread: KeyDistribution, advice: Sequence[KeySkewAdvice
             for one in spread.partitions
         ],
         "keys": [
-            {**encoded_field("key", one.key), **dict(zip(_COLUMNS[1:], _figures(one), strict=True))}
+            {**encoded_field("key", one.key), **dict(zip(_COLUMNS[1:], _stats(one), strict=True))}
             for one in spread.keys
         ],
         "keys_error": round(spread.error, _DIGITS),
@@ -183,22 +183,22 @@ def document(topic: str, spread: KeyDistribution, advice: Sequence[KeySkewAdvice
 
 def plain_table(spread: KeyDistribution) -> OutputTable:
     """Return the keys for TSV."""
-    rows = [[one.key.decode(errors="backslashreplace"), *map(_text, _figures(one))] for one in spread.keys]
+    rows = [[one.key.decode(errors="backslashreplace"), *map(_text, _stats(one))] for one in spread.keys]
     return OutputTable(_COLUMNS, rows)
 
 
 def csv_lines(spread: KeyDistribution) -> list[str]:
     """Return the keys for spreadsheets, where no key is run as a formula."""
-    rows = [[data_cell(one.key), *(_text(figure) or "" for figure in _figures(one))] for one in spread.keys]
+    rows = [[data_cell(one.key), *(_text(statistic) or "" for statistic in _stats(one))] for one in spread.keys]
     return [",".join(row) for row in [_COLUMNS, *rows]]
 
 
-def _figures(key: HeavyKeyShare) -> tuple[float, float, int | None]:
+def _stats(key: HeavyKeyShare) -> tuple[float, float, int | None]:
     return round(key.records_share, _DIGITS), round(key.size_share, _DIGITS), key.partition
 
 
-def _text(figure: float | None) -> str | None:
-    return None if figure is None else str(figure)
+def _text(statistic: float | None) -> str | None:
+    return None if statistic is None else str(statistic)
 
 
 def _headline(topic: str, spread: KeyDistribution) -> str:

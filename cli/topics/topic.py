@@ -522,8 +522,8 @@ def _topic_parts(
     for one in topic.partitions:
         nodes = [",".join(map(str, ids)) or None for ids in (one.replicas, one.isr, one.elr)]
         log = sizes.of_leader(topic, one)
-        figures = (None, None) if log is None else (log.record_count, log.size_bytes)
-        rows.append([topic.name, one.partition, one.leader, one.leader_epoch, *nodes, *figures])
+        stats = (None, None) if log is None else (log.record_count, log.size_bytes)
+        rows.append([topic.name, one.partition, one.leader, one.leader_epoch, *nodes, *stats])
         if bounds is not None:
             rows[-1].extend(bounds.get(one.partition, (None, None)))
     if bounds is not None:

@@ -98,7 +98,7 @@ class BrokerDescription:
 
 @dataclass(frozen=True, slots=True)
 class BrokerUsage:
-    """The CPU time, memory and disk space that a node uses. The figures are None if the node did not answer."""
+    """The CPU time, memory and disk space that a node uses. The statistics are None if the node did not answer."""
 
     node_id: int
     cpu_time_ms: int | None
@@ -109,7 +109,7 @@ class BrokerUsage:
     error: PenstockError | None = None
     """Why the node did not answer."""
     store_state: str | None = None
-    """How full the store is: "ok", "nearly-full" or "full". This and the following figures are None if the node did
+    """How full the store is: "ok", "nearly-full" or "full". This and the following statistics are None if the node did
     not answer."""
     store_used_bytes: int | None = None
     """The space of all data in the store, including what is about to be deleted."""

@@ -11,12 +11,12 @@ from penstock.internal.v1 import console_pb2 as pb
 from penstock.internal.v1.figures_pb2 import GetFiguresRequest, GetFiguresResponse, GetGroupLagsRequest, MeasuredGroup
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.call_rules import DESCRIBE, GROUP, TOPIC
-from penstock.node.parts.figures import FiguresService
+from penstock.node.parts.stats import StatsService
 from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.scheduling import LoopWorkBudget
 from penstock.node.services.coordination.group_messages import summary
 from penstock.node.services.coordination.group_service import GroupService
-from penstock.node.services.coordination.lag_figures import lag_message, partition_message
+from penstock.node.services.coordination.lag_stats import lag_message, partition_message
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -43,8 +43,8 @@ class _Deadline(NamedTuple):
 class ConsoleGroupsService:
     """The handlers of the console's calls about lags."""
 
-    def __init__(self, parts: Subsystems, groups: GroupService, figures: FiguresService) -> None:
-        self._parts, self._groups, self._figures = parts, groups, figures
+    def __init__(self, parts: Subsystems, groups: GroupService, stats: StatsService) -> None:
+        self._parts, self._groups, self._stats = parts, groups, stats
         self._pace = LoopWorkBudget()
 
     async def MeasureGroup(self, request: pb.MeasureGroupRequest, context: Context) -> pb.MeasureGroupResponse:  # noqa: N802
@@ -91,7 +91,7 @@ class ConsoleGroupsService:
 
     async def _silent_nodes(self) -> list[int]:
         """Ask each node a cheap question first. Otherwise a frozen one would cost the time allowed for measuring."""
-        answers = await self._figures.of_nodes(list(self._parts.cluster.view.image.nodes), GetFiguresRequest())
+        answers = await self._stats.of_nodes(list(self._parts.cluster.view.image.nodes), GetFiguresRequest())
         return [node for node, one in answers.items() if not (isinstance(one, GetFiguresResponse) and one.serving)]
 
     async def _topic_ids(self, topic: str, image: MetadataImage) -> list[bytes]:
@@ -126,7 +126,7 @@ class ConsoleGroupsService:
         )
         request.MergeFrom(common)
         try:
-            return (await self._figures.group_lags(node_id, request)).groups
+            return (await self._stats.group_lags(node_id, request)).groups
         except PenstockError:
             return None
 

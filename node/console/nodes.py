@@ -11,7 +11,7 @@ from penstock.node.cluster.controller.restarts import holders
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, DESCRIBE, GROUP, TOPIC
 from penstock.node.network.api_messages import broker_message
-from penstock.node.parts.figures import FiguresOrError, FiguresService
+from penstock.node.parts.stats import StatsOrError, StatsService
 from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.services.rpc.status import Context
@@ -29,7 +29,7 @@ class LogSizes:
     They are of the disks. `with_tiers` adds the records that only the tiers have.
     """
 
-    def __init__(self, answers: Mapping[int, FiguresOrError], *, with_tiers: bool = False) -> None:
+    def __init__(self, answers: Mapping[int, StatsOrError], *, with_tiers: bool = False) -> None:
         self._logs = {
             node_id: {
                 one.topic_id: dict(zip(one.partitions, (with_tiers and one.total_bytes) or one.size_bytes, strict=True))
@@ -57,11 +57,11 @@ class LogSizes:
 
 
 class ConsoleNodesService:
-    """The handlers of the console's calls that gather statistics ("figures") from other nodes."""
+    """The handlers of the console's calls that gather statistics from other nodes."""
 
-    def __init__(self, config: NodeConfig, parts: Subsystems, figures: FiguresService) -> None:
+    def __init__(self, config: NodeConfig, parts: Subsystems, stats: StatsService) -> None:
         self._config, self._parts = config, parts
-        self._figures = figures
+        self._stats = stats
 
     def _node_ids(self) -> list[int]:
         """Return the ids of all nodes. Before this node has any metadata, it knows only the configured voters."""
@@ -72,24 +72,24 @@ class ConsoleNodesService:
         self, topics: Iterable[TopicInfo], node_ids: Collection[int], *, with_tiers: bool = False
     ) -> LogSizes:
         request = GetFiguresRequest(sizes_of=[topic.topic_id for topic in topics])
-        return LogSizes(await self._figures.of_nodes(node_ids, request), with_tiers=with_tiers)
+        return LogSizes(await self._stats.of_nodes(node_ids, request), with_tiers=with_tiers)
 
     async def MeasureNodes(self, request: pb.MeasureNodesRequest, context: Context) -> pb.MeasureNodesResponse:  # noqa: N802
-        """List the nodes with their figures, also without a controller."""
+        """List the nodes with their statistics, also without a controller."""
         del context
         image, sees_all = self._parts.cluster.view.image, PERMISSIONS.get().may(DESCRIBE, CLUSTER, CLUSTER_NAME)
         if request.topic:
             topic_ids = [self._parts.records.locator.topic_named(request.topic).topic_id]
-            figures_request = GetFiguresRequest(traffic_of=topic_ids, sizes_of=topic_ids)
+            stats_request = GetFiguresRequest(traffic_of=topic_ids, sizes_of=topic_ids)
         elif request.without_traffic:
-            figures_request = GetFiguresRequest()
+            stats_request = GetFiguresRequest()
         elif sees_all:
-            figures_request = GetFiguresRequest(traffic_of_all=True)
+            stats_request = GetFiguresRequest(traffic_of_all=True)
         else:
-            figures_request = GetFiguresRequest(
+            stats_request = GetFiguresRequest(
                 traffic_of=[topic.topic_id for topic in _visible(image) if not topic.internal]
             )
-        answers = await self._figures.of_nodes(self._node_ids(), figures_request)
+        answers = await self._stats.of_nodes(self._node_ids(), stats_request)
         response = pb.MeasureNodesResponse(controller=self._parts.cluster.raft.leader)
         for node_id, answer in answers.items():
             broker = broker_message(image.nodes[node_id]) if node_id in image.nodes else None
@@ -115,7 +115,7 @@ class ConsoleNodesService:
         """List the groups that have offsets in a topic, or members that subscribe to it."""
         del context
         topic, image = self._parts.records.locator.topic_named(request.topic), self._parts.cluster.view.image
-        answers = await self._figures.of_nodes(self._node_ids(), GetFiguresRequest(groups_of=topic.topic_id))
+        answers = await self._stats.of_nodes(self._node_ids(), GetFiguresRequest(groups_of=topic.topic_id))
         responses = [answer for answer in answers.values() if isinstance(answer, GetFiguresResponse)]
         group_ids = {group_id for answer in responses for group_id in answer.groups} | set(_subscribed(image, topic))
         offsets = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC, b""))

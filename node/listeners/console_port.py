@@ -77,9 +77,9 @@ def _methods(
     }
     owners = (
         ConsoleService(ConsoleDependencies(node.config.node_id, locator, leaders)),
-        ConsoleGroupsService(parts, services["GroupService"], servers.figures),
+        ConsoleGroupsService(parts, services["GroupService"], servers.stats),
         ConsoleSettingsService(locator, reader, services["TopicService"]),
-        ConsoleNodesService(node.config, parts, servers.figures),
+        ConsoleNodesService(node.config, parts, servers.stats),
         ConsoleRecordsService(
             RecordSources(locator, leaders, parts.records.reads, process, parts.keys.reader), parts.records.quotas
         ),

@@ -3,7 +3,7 @@
 Each subsystem adds its own services. Those that span several subsystems are added here. Contains no other logic.
 
 `peer` is the server for other nodes. A call's "callee" is the node and cluster that its
-caller means to reach; a call that arrives elsewhere is refused or forwarded. "Figures" are the console's statistics.
+caller means to reach; a call that arrives elsewhere is refused or forwarded.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc.memory import LEAST_REQUEST_BYTES, CallMemory
 from penstock.node.network.loop_grpc.server import LoopServer, SharedLimits
 from penstock.node.parts.context import NodeContext
-from penstock.node.parts.figures import FiguresService
+from penstock.node.parts.stats import StatsService
 from penstock.node.parts.store_compaction import StoreCompactionHandler
 from penstock.node.parts.subsystem import (
     ServiceRegistry,
@@ -95,8 +95,8 @@ class GrpcServers:
         add_MultiplexServiceServicer_to_server(MultiplexService(services.multiplexed, services.starters), services.peer)
         self.cluster_service = self._new_cluster_service(reader)
         """The owner of this object must close it."""
-        self.figures = FiguresService(node.config, parts, self.cluster_service.usage)
-        figures_pb2_grpc.add_FiguresServiceServicer_to_server(self.figures, services.peer)
+        self.stats = StatsService(node.config, parts, self.cluster_service.usage)
+        figures_pb2_grpc.add_FiguresServiceServicer_to_server(self.stats, services.peer)
         self._add_admin_services(reader)
         services.peer.add_generic_rpc_handlers(
             (relayed((reading_of_metadata(self.cluster_service), *services.relayed)),)

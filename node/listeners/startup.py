@@ -120,7 +120,7 @@ def _kafka(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> KafkaL
         wall=node.wall,
         controller_id=lambda: parts.cluster.raft.leader,
         converted=parts.records.consumer.converted,
-        room=lambda: parts.storage.store.room.figures,
+        room=lambda: parts.storage.store.room.stats,
         access=parts.access,
         quotas=parts.records.quotas,
         in_flight=parts.records.publisher.unanswered,

@@ -107,7 +107,7 @@ class DeadLetterReserve:
         room, budget = self._room, self._room.reserve_budget()
         if room.state is DiskSpaceState.FULL and batch_bytes > budget.left - budget.kept:
             return None
-        used = room.figures.used
+        used = room.stats.used
         self._allowance.follow(lambda _: used)
         return self._allowance.admit(topic_id, used, budget.kept, batch_bytes, frees_records=frees_records)
 

@@ -125,7 +125,7 @@ class QuotaOverdraft:
 
     def admit(self, usage: QuotaUsage, request: AppendRequest) -> Charge | None:
         """Return how to count a batch, or None if the prefix's share has no room for it."""
-        size_bytes = min(OVERDRAFT_BYTES, self._room.figures.capacity * OVERDRAFT_PERCENT // 100)
+        size_bytes = min(OVERDRAFT_BYTES, self._room.stats.capacity * OVERDRAFT_PERCENT // 100)
         owner = (usage.prefix, OverdraftShare.QUEUE if isinstance(request, DeadLetterAppend) else OverdraftShare.CLIENT)
         batch_bytes, frees_records = BATCH_ROW_BYTES + len(request.payload), type(request) is FreeingLetterAppend
         return self._allowance.admit(owner, usage.used or 0, size_bytes, batch_bytes, frees_records=frees_records)

@@ -39,7 +39,7 @@ from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, LocalOffse
 from penstock.node.services.coordination.group_lag import TierTimeCache
 from penstock.node.services.coordination.group_router import GroupRequestRouter
 from penstock.node.services.coordination.group_service import GroupService
-from penstock.node.services.coordination.lag_figures import GroupLagFigures
+from penstock.node.services.coordination.lag_stats import GroupLagStats
 from penstock.node.services.coordination.mirror_service import MirrorService
 from penstock.node.services.health.mirror_health import Describe, MirrorHealthMonitor
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -92,7 +92,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         self._room = group_room.GroupRoomRequester(
             node_id, self._view, self.coordinators.room, self._forwarder, self._peers, node.spawn
         )
-        self.lag_figures = GroupLagFigures(
+        self.lag_stats = GroupLagStats(
             lambda: self._view.image, self.coordinators, self.leaders, self.tier_times, self._pace
         )
         self.mirror_health = MirrorHealthMonitor(lambda: self._view.image, self._mirror_describer)

@@ -80,7 +80,7 @@ class PartitionSubsystem(Subsystem):
         self._cleaner = cleaner(retention._replace(move=partial(expire, retention.move)))
         self._default_cleaner = cleaner(default_retention(retention, self._image))
         self._held = HeldRecordMonitor(
-            config.node_id, self._partitions, self._image, node.wall, lambda: store.room.figures.capacity, node.spawn
+            config.node_id, self._partitions, self._image, node.wall, lambda: store.room.stats.capacity, node.spawn
         )
         self._local_cleaner = cleaner(local_retention())
         on_damage = partial(self._on_damage, asyncio.get_running_loop())
@@ -100,7 +100,7 @@ class PartitionSubsystem(Subsystem):
                 config.limits.tier_unsaved_ms,
                 self._image,
                 self._partitions,
-                lambda: store.room.figures.capacity - store.room.figures.used,
+                lambda: store.room.stats.capacity - store.room.stats.used,
             )
         )
 
@@ -200,7 +200,7 @@ class PartitionSubsystem(Subsystem):
         """Return how full the store is, whether retention pauses, and when the store was last checked."""
         room = self._storage.store.room
         states = (STORE_STATES[room.state], not self._node.clock_trust.trusted)
-        return StoreUsage(*room.figures, *states, self.scrubber.checked_ms)
+        return StoreUsage(*room.stats, *states, self.scrubber.checked_ms)
 
     def _reclaim(self, now_ms: int) -> None:
         """If space is short, register again, which deletes the logs of partitions that have moved away (rule 28).

@@ -21,13 +21,13 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import (
     CommitFailedError,
     DamagedStoreError,
-    Figures,
     StorageError,
     Store,
+    StoreFootprint,
     StoreFullError,
     check_room,
     compact,
-    figures,
+    footprint,
 )
 from penstock.storage.directory import COPY, DATA_FILE
 
@@ -60,13 +60,13 @@ class StoreCompactionHandler:
         self._begin = begin
         self._reserved = reserved
 
-    def request(self, *, validate_only: bool) -> Figures:
+    def request(self, *, validate_only: bool) -> StoreFootprint:
         """Start the compaction, or with `validate_only` just check that it is possible.
 
         Return the store's current sizes. Raises NOT_SERVING, NOT_ENOUGH_REPLICAS or STORE_FULL, each with the sizes
         in its metadata.
         """
-        sizes = figures(self._store.environment, self._store.segments)
+        sizes = footprint(self._store.environment, self._store.segments)
         try:
             self._check(sizes)
         except PenstockError as error:
@@ -77,7 +77,7 @@ class StoreCompactionHandler:
             self._begin()
         return sizes
 
-    def _check(self, sizes: Figures) -> None:
+    def _check(self, sizes: StoreFootprint) -> None:
         self._check_serving()
         obstacles = [*objections(self._image(), self._node_id), *self._reserved()]
         if obstacles:
@@ -137,6 +137,6 @@ def _size(file: Path) -> int:
         return 0
 
 
-def compact_closed(config: NodeConfig) -> tuple[Figures, Figures]:
+def compact_closed(config: NodeConfig) -> tuple[StoreFootprint, StoreFootprint]:
     """Compact the store of a stopped node. Return its sizes before and after. Raises StorageError."""
     return compact(config.store_dir, store_options(config), node_id=config.node_id)

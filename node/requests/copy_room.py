@@ -46,7 +46,7 @@ class CopyRoomGuard:
         )
 
     def _share(self) -> int:
-        topics, (used, capacity, _, _) = self._image().topics, self._room.figures
+        topics, (used, capacity, _, _) = self._image().topics, self._room.stats
         if topics is not self._topics:
             waiting = (info for topic in topics.values() if _may_wait(topic) for info in topic.partitions)
             self._topics, self._sharing = topics, sum(self._node_id in info.replicas for info in waiting)

@@ -12,8 +12,8 @@ from benchmarks.programs import HERE
 pytestmark = pytest.mark.nightly
 
 
-def rounds(*figures):
-    return [Round(mb_s, 250, nodes_ms, 10, 0, 0) for mb_s, nodes_ms in figures]
+def rounds(*stats):
+    return [Round(mb_s, 250, nodes_ms, 10, 0, 0) for mb_s, nodes_ms in stats]
 
 
 def test_ratios_are_taken_within_each_turn(capsys):

@@ -11,7 +11,7 @@ import pytest
 from benchmarks.features import clients, inputs, report
 from benchmarks.features.checks import expect
 from benchmarks.features.meter import Meter
-from benchmarks.features.results import Aim, Cost, Figure, Method, Results, Round, RowResult, joined
+from benchmarks.features.results import Aim, Cost, Method, Results, Round, RowResult, Statistic, joined
 from benchmarks.features.row import Row
 from benchmarks.features.rows import reading
 from benchmarks.features.site import Site
@@ -40,19 +40,19 @@ def cells(row: RowResult) -> list[str]:
 def test_the_fixed_costs_of_both_sides_cancel_out() -> None:
     row = result(8e-6)
     assert row.cost(row.rounds[0].ours) == pytest.approx((6e-6, 2e-6, 1))
-    assert row.values(Figure.RATIO) == pytest.approx([4])
+    assert row.values(Statistic.RATIO) == pytest.approx([4])
 
 
 def test_growth_compares_the_whole_costs() -> None:
     linear, quadratic = (Round([Cost(1, 1, 0), Cost(factor, factor, 0)], []) for factor in (10, 100))
     row = result(rounds=[linear, quadratic])
-    assert row.values(Figure.GROWTH) == [10, 100]
-    assert row.values(Figure.RATIO) == []
+    assert row.values(Statistic.GROWTH) == [10, 100]
+    assert row.values(Statistic.RATIO) == []
 
 
 def test_among_many_things_the_large_turns_are_compared_whole() -> None:
     rounds = [Round([Cost(1, 0, 0), Cost(4, 2, 0)], [Cost(1, 0, 0), Cost(1, 1, 0)])]
-    row = result(method=Method.AMONG, unit="topic", rounds=rounds, aim=Aim(10, Figure.GROWTH))
+    row = result(method=Method.AMONG, unit="topic", rounds=rounds, aim=Aim(10, Statistic.GROWTH))
     assert cells(row)[2:] == [
         "4.0 s + 2.0 s with 1,000 topics",
         "kcat",
@@ -65,14 +65,14 @@ def test_among_many_things_the_large_turns_are_compared_whole() -> None:
 
 def test_a_job_without_a_size_costs_its_average_and_has_no_growth() -> None:
     rounds = [Round([Cost(1.2, 0.04, 2)], [Cost(0.1, 0.024, 1)])]
-    row = result(method=Method.ONCE, n=4, unit="run", rounds=rounds, aim=Aim(0.25, Figure.ELAPSED))
+    row = result(method=Method.ONCE, n=4, unit="run", rounds=rounds, aim=Aim(0.25, Statistic.ELAPSED))
     assert cells(row)[2] == "300 ms + 10.0 ms a run"
     assert cells(row)[5:] == ["10.0", "", "250 ms from start to end: **missed** with 500 ms"]
 
 
 def test_a_difference_below_zero_gives_no_ratio_and_meets_no_aim() -> None:
     row = result(-1e-6, aim=Aim(2))
-    assert row.values(Figure.RATIO) == []
+    assert row.values(Statistic.RATIO) == []
     assert cells(row)[-1] == "ratio 2"
 
 
@@ -83,7 +83,7 @@ def test_the_median_decides_on_an_aim_and_the_range_is_shown(most: float, verdic
     assert shown[-1] == verdict
 
 
-def test_rows_without_figures_stay_in_the_table_with_their_reasons() -> None:
+def test_rows_without_statistics_stay_in_the_table_with_their_reasons() -> None:
     rows = [result(8e-6), result(name="a", skipped="there is no kcat command"), result(name="b", error="two\nlines")]
     lines = report.markdown(rows, before=[result(16e-6)])
     assert {line.count("|") for line in lines[:5]} == {10}
@@ -92,7 +92,7 @@ def test_rows_without_figures_stay_in_the_table_with_their_reasons() -> None:
 
 
 def test_results_come_back_from_json() -> None:
-    results = Results({"cores": 2}, [result(8e-6, 9e-6, aim=Aim(10, Figure.GROWTH)), result(error="no")])
+    results = Results({"cores": 2}, [result(8e-6, 9e-6, aim=Aim(10, Statistic.GROWTH)), result(error="no")])
     loaded = Results.from_json(results.to_json())
     assert loaded == results
     assert report.markdown(loaded.rows) == report.markdown(results.rows)

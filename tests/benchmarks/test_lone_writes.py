@@ -18,7 +18,7 @@ def test_ratios_are_taken_within_each_turn():
 
 
 @pytest.mark.nightly
-def test_a_small_run_has_a_control_for_each_figure_and_leaves_nothing(tmp_path):
+def test_a_small_run_has_a_control_for_each_statistic_and_leaves_nothing(tmp_path):
     options = f"--turns 2 --writes 3 --pause-ms 1 --nodes 1 --path {tmp_path}"
     command = [sys.executable, "-m", "benchmarks.lone_writes", *options.split()]
     ran = subprocess.run(command, cwd=HERE.parent, capture_output=True, text=True, timeout=280, check=False)

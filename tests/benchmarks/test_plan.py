@@ -22,10 +22,10 @@ def test_every_system_is_compared_with_penstock():
     assert all("penstock" in members for members in COMPARISONS.values())
 
 
-def test_the_figures_of_each_aim_are_measured_in_one_comparison():
+def test_the_statistics_of_each_aim_are_measured_in_one_comparison():
     planned = cells(comparisons(MODULES, EVERY)).values()
     for part in (part for parts in AIMS.values() for part in parts):
-        needed = {(system, name) for system, name, _ in (part.figure, *part.under)}
+        needed = {(system, name) for system, name, _ in (part.statistic, *part.under)}
         assert any(needed <= turns for turns in planned), part.text
 
 

@@ -37,7 +37,7 @@ def test_ratios_are_taken_within_repeats_and_the_median_is_theirs() -> None:
     assert summary.ratio(over, ("kafka", "batch-64k", "records_s")) is None
 
 
-def test_figures_of_a_run() -> None:
+def test_statistics_of_a_run() -> None:
     summary = Summary(results([OPEN], [run("penstock", "open-5k", 1, rate=500, us=4000, cpu_s=2)]))
     found = {
         name: summary.value("penstock", "open-5k", name)
@@ -174,7 +174,7 @@ def by_turns() -> Summary:
     return Summary(replace(results([BATCH], runs), turn_s=0.8, baseline="0123abc"))
 
 
-def test_a_ratio_is_taken_within_a_comparison_and_a_figure_from_the_first() -> None:
+def test_a_ratio_is_taken_within_a_comparison_and_a_statistic_from_the_first() -> None:
     paired, rates = tables(by_turns())[:2]
     assert paired.header[1:] == ["penstock-baseline", "jetstream-synced", "penstock-control"]
     assert paired.rows == [["batch-64k", "2.00", "4.00", "1.25"], ["batch-64k memory", "1.00", "1.00", "1.00"]]
@@ -182,7 +182,7 @@ def test_a_ratio_is_taken_within_a_comparison_and_a_figure_from_the_first() -> N
     assert state(judge(by_turns()), "batch-64k: records/s of the baseline") == "reached: 2.00"
 
 
-def test_a_document_has_the_method_and_the_control_and_no_figure_of_the_baseline() -> None:
+def test_a_document_has_the_method_and_the_control_and_no_statistic_of_the_baseline() -> None:
     written = report.markdown(by_turns(), "plots", [])
     assert "- turns of about 0.8 s" in written
     assert "- up together for 1 round: penstock, penstock-control; those at rest used 0.20 cores" in written

@@ -69,7 +69,7 @@ def test_ratios_compare_turns_of_one_round_and_leave_out_those_that_failed():
         "",
         "Turns that failed, and do not count: penstock in row.",
     ]
-    assert report.figures(row)["penstock"].servers_cpu_us == 20_000
+    assert report.stats(row)["penstock"].servers_cpu_us == 20_000
     assert list(report.text(row))[-1] == "  FAILED: penstock in round 4: lost"
 
 
@@ -184,5 +184,5 @@ def test_a_short_run_on_penstock_stores_its_rows_and_leaves_nothing_else(tmp_pat
     assert ran.returncode == 0, ran.stdout + ran.stderr
     stored = Results.load(out).rows
     assert [row.name for row in stored] == rows
-    assert all(report.figures(row)["penstock"].per_second > 0 for row in stored)
+    assert all(report.stats(row)["penstock"].per_second > 0 for row in stored)
     assert list(tmp_path.iterdir()) == [out]

@@ -28,14 +28,14 @@ def test_pages_have_stored_and_generated_objects_in_one_order():
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_the_generated_history_is_the_steady_state_of_the_service():
-    figures = measure_service(HistorySize(MERGES, FANOUT + 10, 2_000), with_commands=True)
-    requests = figures.service.traffic.requests
+    stats = measure_service(HistorySize(MERGES, FANOUT + 10, 2_000), with_commands=True)
+    requests = stats.service.traffic.requests
     # One partition leaves the packs, with a day's records. So the cycle has uploaded each record three times.
     assert [requests[RequestKind(SERVICE, "PUT", kind)] for kind in ("segments", "indexes")] == [1, 1]
     assert requests[RequestKind(SERVICE, "PUT", "packs")] == MERGED_RUNS + 1
-    assert 3 < figures.ratio("PUT") < 4
+    assert 3 < stats.ratio("PUT") < 4
     assert requests[RequestKind(NODE, "GET", "catalogs")] >= MERGED_RUNS
-    counted = sum(map(figures.requests, ("GET", "PUT", "LIST", "DELETE"))) - CHECK_REQUESTS
+    counted = sum(map(stats.requests, ("GET", "PUT", "LIST", "DELETE"))) - CHECK_REQUESTS
     assert counted * MERGED_RUNS == pytest.approx(requests.total())
 
 

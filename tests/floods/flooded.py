@@ -41,7 +41,7 @@ TOPIC = "beside"
 
 @dataclass
 class Toll:
-    """What a flood has cost the node. The figures are there when it is over."""
+    """What a flood has cost the node. The statistics are there when it is over."""
 
     grown_mib: int = 0
     """By how much the peak of the node's memory was above its least size at the start of a flood."""

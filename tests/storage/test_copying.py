@@ -28,7 +28,7 @@ from penstock.storage import (
     copying,
     env,
 )
-from penstock.storage.copying import Figures, check_room, compact, figures
+from penstock.storage.copying import StoreFootprint, check_room, compact, footprint
 from penstock.storage.directory import COPY, DATA_FILE, LOCK_FILE
 from penstock.storage.env import StoreOptions
 from penstock.storage.meta_pages import DamagedMetaPagesError, read_meta_page, renumber
@@ -74,7 +74,7 @@ def test_content_is_the_same_in_less_space(tmp_path: Path) -> None:
     assert (path / DATA_FILE).stat().st_mode & 0o777 == 0o600
 
 
-def test_the_figures_are_those_of_all_files_and_segments_are_rewritten_before_they_are_due(tmp_path: Path) -> None:
+def test_the_statistics_are_those_of_all_files_and_segments_are_rewritten_before_they_are_due(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store", ballast_bytes=0)) as store:
         logs = [new_log(store, number) for number in range(3)]
         for log in logs:
@@ -83,8 +83,8 @@ def test_the_figures_are_those_of_all_files_and_segments_are_rewritten_before_th
         done(store, *(MoveStart(log, 0, 9) for log in logs))
         settle(store)
         append(store, logs[0], batch(30))  # in the journal alone
-        found = figures(store.environment, store.segments)
-        assert found[:2] == figures(store.environment)[:2]
+        found = footprint(store.environment, store.segments)
+        assert found[:2] == footprint(store.environment)[:2]
         assert found.disk_bytes == pytest.approx(on_disk(store), rel=0.02)
     assert found.disk_bytes - found.used_bytes == pytest.approx(27 * len(BIG), rel=0.05)
     _, after = compact(tmp_path / "store", bare())
@@ -201,13 +201,13 @@ def test_only_a_new_copy_is_renumbered(tmp_path: Path) -> None:
 # ---- room
 
 
-def with_state(path: Path, count: int) -> Figures:
+def with_state(path: Path, count: int) -> StoreFootprint:
     """Make a store of logs with 50 KB each, which stay in the state store."""
     with contextlib.closing(new_store(path, ballast_bytes=0)) as store:
         for number in range(count):
             append(store, new_log(store, number), batch(0, value=BIG[:50_000]))
         settle(store)
-        return figures(store.environment)
+        return footprint(store.environment)
 
 
 def test_without_room_nothing_is_done(small_disk: Path) -> None:
@@ -241,14 +241,14 @@ def test_a_copy_fits_where_the_check_says_so(small_disk: Path) -> None:
         settle(store)
         done(store, MoveStart(log, 0, 1))
         settle(store)
-        found = figures(store.environment)
+        found = footprint(store.environment)
     assert found.needed_bytes < found.used_bytes / 2
     (small_disk / "somebody").write_bytes(bytes(found.free_bytes - found.needed_bytes - 64 * 1024))
     compact(path, bare())
 
 
 def test_what_a_copy_needs() -> None:
-    found = Figures(used_bytes=100 * MIB, disk_bytes=400 * MIB, free_bytes=106 * MIB)
+    found = StoreFootprint(used_bytes=100 * MIB, disk_bytes=400 * MIB, free_bytes=106 * MIB)
     assert found.needed_bytes == 106 * MIB
     check_room(found, Path())
     with pytest.raises(StoreFullError):

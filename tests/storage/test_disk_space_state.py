@@ -100,11 +100,11 @@ def test_a_group_that_is_too_large_for_the_room_goes_in_parts(tmp_path: Path) ->
         assert store.room.state is DiskSpaceState.FULL
 
 
-def test_figures(tmp_path: Path) -> None:
+def test_statistics(tmp_path: Path) -> None:
     with contextlib.closing(new_store(tmp_path / "store", limit_bytes=8 * MIB)) as store:
         append(store, new_log(store), batch(0, value=BIG))
         look(store)
-        used, capacity, disk, free = store.room.figures
+        used, capacity, disk, free = store.room.stats
         assert 100_000 < used < MIB
         assert capacity == 8 * MIB
         assert disk == pytest.approx(on_disk(store), abs=64 * 1024)
@@ -274,7 +274,7 @@ def test_a_store_that_holds_next_to_nothing_is_full_on_a_full_disk(shared: Path,
 def test_the_reserve_stays_when_the_state_store_has_many_free_pages(shared: Path) -> None:
     with contextlib.closing(open_default(formatted(shared / "store"))) as store:
         look(store)
-        leave_free_pages(store, store.room.figures.capacity // 2)
+        leave_free_pages(store, store.room.stats.capacity // 2)
         fill(store, log := new_log(store))
         settle(store)
         assert log.state.size_bytes > LEAST
@@ -369,7 +369,7 @@ def test_compaction_gives_space_back_on_a_full_disk(shared: Path, obsolete: int)
         settle(store)
         fill_disk(shared)
         assert look(store) is DiskSpaceState.FULL
-        before = store.room.figures.used
+        before = store.room.stats.used
         assert not any(compact_log(store, log))
         assert log.state.record_count == 151 - 150 // obsolete
         assert store.usage().state + store.usage().files < before * (1 - 0.6 / obsolete)

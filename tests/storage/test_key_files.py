@@ -126,8 +126,8 @@ def test_indexes_count_for_the_capacity_and_leave_its_end_to_appends(tmp_path):
     Store.format(tmp_path, cluster_id="c", node_id=1)
     with closing(Store.open(tmp_path, StoreOptions(limit_bytes=100 << 20, ballast_bytes=1 << 20))) as store:
         store.room.update()
-        used = store.room.figures.used
+        used = store.room.stats.used
         store.index_bytes = 90 << 20
         store.room.update()
-        assert (store.room.figures.used, store.room.state) == (used + (90 << 20), DiskSpaceState.NEARLY_FULL)
+        assert (store.room.stats.used, store.room.state) == (used + (90 << 20), DiskSpaceState.NEARLY_FULL)
         assert (store.room.has_room_for(4 << 20), store.room.has_room_for(6 << 20)) == (True, False)

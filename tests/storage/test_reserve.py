@@ -81,7 +81,7 @@ def test_replication_leaves_a_part_and_the_reserve_comes_back_when_an_internal_t
     assert write(full, copied, is_marker=True)
     assert use_up(full, internal) > RESERVE // 8
     assert (look(full), full.room.has_reserve) == (DiskSpaceState.FULL, False)
-    assert full.room.figures.used <= LIMIT + RESERVE
+    assert full.room.stats.used <= LIMIT + RESERVE
     assert not write(full, copied, is_marker=True)
     done(full, MoveStart(internal, 0, internal.state.log_end_offset), Flush(internal))
     sweep_all(full)

@@ -42,7 +42,7 @@ LINUX = {
     "it counts blocks that are allocated in advance, or pages of 4 KiB": (
         "raft/test_journal.py::test_room_is_reserved_on_the_file_system",
         "raft/test_journal_damage.py::test_only_reserve_was_cut_off_and_is_allocated_again",
-        "storage/test_copying.py::test_the_figures_are_those_of_all_files_and_segments_are_rewritten_before_they_are_due",
+        "storage/test_copying.py::test_the_statistics_are_those_of_all_files_and_segments_are_rewritten_before_they_are_due",
         "storage/test_errors.py::test_the_file_stays_ahead_of_its_pages",
         "storage/test_disk_space.py::test_the_limit_holds_when_the_state_store_has_many_free_pages",
         "storage/test_disk_space.py::test_reserve_is_left_to_the_file_system",

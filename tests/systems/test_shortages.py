@@ -80,9 +80,9 @@ def test_a_map_that_cannot_grow_ends_the_process_with_advice(tmp_path: Path, mon
     monkeypatch.setattr(env, "MAP_BYTES", 8 << 30)
     former = resource.getrlimit(resource.RLIMIT_AS)
     with contextlib.closing(new_store(tmp_path / "store")) as store:
-        figures = _system.process_figures()
-        assert figures is not None
-        resource.setrlimit(resource.RLIMIT_AS, (figures.virtual_bytes + (4 << 30), former[1]))
+        stats = _system.process_stats()
+        assert stats is not None
+        resource.setrlimit(resource.RLIMIT_AS, (stats.virtual_bytes + (4 << 30), former[1]))
         try:
             with pytest.raises(CommitFailedError, match=r"cannot map .* state store .*ulimit -v"):
                 store.environment.grow_map()

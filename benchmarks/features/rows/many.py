@@ -15,7 +15,7 @@ from benchmarks.features import clients
 from benchmarks.features.checks import WAIT_S, expect
 from benchmarks.features.clients import KAFKA
 from benchmarks.features.commands import penstock
-from benchmarks.features.results import Aim, Figure, Method
+from benchmarks.features.results import Aim, Method, Statistic
 from benchmarks.features.row import Row, Side
 from benchmarks.features.site import Site
 from penstock import client
@@ -33,7 +33,7 @@ PRODUCERS = 2
 NEW_TOPICS = 50
 REST_S = 3
 VALUE = b'{"state": "new"}'
-LINEAR = Aim(10, Figure.GROWTH)
+LINEAR = Aim(10, Statistic.GROWTH)
 
 
 def _names(n: int) -> list[str]:

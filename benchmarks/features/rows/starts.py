@@ -6,7 +6,7 @@ from functools import partial
 from benchmarks.features.checks import expect
 from benchmarks.features.clients import KAFKA
 from benchmarks.features.commands import KCAT, PENSTOCK, kcat, program
-from benchmarks.features.results import Aim, Figure, Method
+from benchmarks.features.results import Aim, Method, Statistic
 from benchmarks.features.row import Row
 from benchmarks.features.site import Site
 
@@ -68,7 +68,7 @@ _once = partial(Row, unit="run", method=Method.ONCE)
 ROWS = (
     _once(
         "start-topic-list", "`penstock topic list`", 4, partial(_topic_list, is_ours=True),
-        f"{KCAT} -L", partial(_topic_list, is_ours=False), aim=Aim(0.25, Figure.ELAPSED), needs=KCAT,
+        f"{KCAT} -L", partial(_topic_list, is_ours=False), aim=Aim(0.25, Statistic.ELAPSED), needs=KCAT,
     ),
     _once(
         "start-produce", "`penstock produce` of one line", 3, partial(_produce, is_ours=True),

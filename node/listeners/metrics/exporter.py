@@ -247,7 +247,7 @@ class MetricsListener:
                 lambda: token_metrics(parts.health.cluster.tokens_here(is_serving=parts.is_serving())),
             ),
             slow=(
-                lambda: queue_metrics(self._queue_counts.figures, config.limits.queue_cache_bytes),
+                lambda: queue_metrics(self._queue_counts.stats, config.limits.queue_cache_bytes),
                 lambda: mirror_metrics(parts.mirror_health.topics),
                 partial(connection_metrics, _ports(config)),
             ),

@@ -21,7 +21,7 @@ from penstock.node.listeners.metrics.partition_counts import (
     PartitionChangeCounter,
     problem_counts,
 )
-from penstock.node.listeners.metrics.queue_counts import PriorityBacklog, QueueFigures
+from penstock.node.listeners.metrics.queue_counts import PriorityBacklog, QueueStats
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
@@ -336,17 +336,17 @@ _QUEUE_COUNTS = (
 _OUTCOMES = ("done", "given_up", "purged", "vanished")
 
 
-def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
+def queue_metrics(stats: QueueStats, cache_limit: int) -> Iterator[Metric]:
     """Return the queues' jobs as last counted. There may be many series, so call it in a thread."""
-    yield GaugeMetricFamily("penstock_queues", "Queues that this node coordinates", figures.queues)
+    yield GaugeMetricFamily("penstock_queues", "Queues that this node coordinates", stats.queues)
     text = "Memory that the contents of jobs take, in all queues of this node"
-    yield GaugeMetricFamily("penstock_queue_cache_bytes", text, figures.cached_bytes)
+    yield GaugeMetricFamily("penstock_queue_cache_bytes", text, stats.cached_bytes)
     yield GaugeMetricFamily(
         "penstock_queue_cache_max_bytes",
         "Memory limit for the contents of jobs. What does not fit is read again",
         cache_limit,
     )
-    queues = [((one.queue,), one) for one in figures.shown]
+    queues = [((one.queue,), one) for one in stats.shown]
     for name, field, text in _QUEUE_COUNTS:
         yield gauge(f"penstock_queue_{name}", text, _QUEUE, [(key, getattr(one.counts, field)) for key, one in queues])
     max_open = [(key, one.settings.max_open) for key, one in queues]
@@ -366,7 +366,7 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
     yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
     expired = [(key, one.counts.expired) for key, one in queues]
     yield counter("penstock_queue_expired_leases", "Leases that ran out", _QUEUE, expired)
-    yield from _priority_metrics(figures.priorities)
+    yield from _priority_metrics(stats.priorities)
 
 
 def _priority_metrics(backlogs: Sequence[PriorityBacklog]) -> Iterator[Metric]:
@@ -593,15 +593,15 @@ def connection_metrics(ports: Mapping[str, int]) -> Iterator[Metric]:
 
 def process_metrics() -> Iterator[Metric]:
     """Return processor time, memory and open files. Reads files, so call it in a thread."""
-    figures = _system.process_figures()
-    if figures is None:
+    stats = _system.process_stats()
+    if stats is None:
         return
-    yield CounterMetricFamily("process_cpu_seconds_total", "Processor time", figures.cpu_s)
+    yield CounterMetricFamily("process_cpu_seconds_total", "Processor time", stats.cpu_s)
     files, most_files = open_files()
     for name, text, value in (
-        ("resident_memory_bytes", "Memory in use", figures.resident_bytes),
-        ("virtual_memory_bytes", "Address space", figures.virtual_bytes),
-        ("start_time_seconds", "Unix time of the start", figures.started_s),
+        ("resident_memory_bytes", "Memory in use", stats.resident_bytes),
+        ("virtual_memory_bytes", "Address space", stats.virtual_bytes),
+        ("start_time_seconds", "Unix time of the start", stats.started_s),
         ("open_fds", "Open files and connections", files),
         ("max_fds", "Limit of open files and connections", most_files),
     ):

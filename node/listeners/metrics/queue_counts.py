@@ -57,7 +57,7 @@ def priority_backlogs(info: QueueInfo, partitions: Sequence[pb.QueuePartition]) 
     ]
 
 
-class QueueFigures(NamedTuple):
+class QueueStats(NamedTuple):
     """What a round has found. It is never changed, so a thread may read it."""
 
     queues: int = 0
@@ -97,7 +97,7 @@ class QueueCountMonitor:
         self._counted: dict[int, _Counted] = {}
         """The latest counts of each queue, by id, oldest first."""
         self._chosen: set[str] = set()
-        self.figures = QueueFigures()
+        self.stats = QueueStats()
 
     async def refresh(self) -> None:
         """Count again."""
@@ -117,7 +117,7 @@ class QueueCountMonitor:
         cached_bytes = sum(one.core.context.cached_bytes for one in self._coordinators.all())
         shown = [counted[ids[name]] for name in chosen if ids[name] in counted]
         priorities = [backlog for one in shown for backlog in one.priorities]
-        self.figures = QueueFigures(len(coordinators), cached_bytes, [one.summary for one in shown], priorities)
+        self.stats = QueueStats(len(coordinators), cached_bytes, [one.summary for one in shown], priorities)
 
     def left_out(self) -> int:
         """Return how many of this node's queues have no metrics, also while nobody reads them."""

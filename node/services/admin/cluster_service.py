@@ -43,7 +43,7 @@ from penstock.protocol.bearer import without_tokens
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
-from penstock.storage import DamagedBlockError, Figures, Log, LogDroppedError, PartitionKey
+from penstock.storage import DamagedBlockError, Log, LogDroppedError, PartitionKey, StoreFootprint
 from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import cluster_service_pb2_grpc as services
 from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC
@@ -247,7 +247,7 @@ RESERVE_TIMEOUT_S = 3.0
 class CompactStoreCallback(Protocol):
     """The call that asks this node to compact its store (StoreCompactionHandler.request)."""
 
-    def __call__(self, *, validate_only: bool) -> Figures:
+    def __call__(self, *, validate_only: bool) -> StoreFootprint:
         """Start to compact this node's store, or only check whether that is possible."""
         ...
 

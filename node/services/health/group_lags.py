@@ -142,13 +142,13 @@ class GroupLagMonitor:
         return None
 
     async def refresh(self) -> None:
-        """Measure again if it is time. The last figures may be minutes old if nobody has read them."""
+        """Measure again if it is time. The last statistics may be minutes old if nobody has read them."""
         self.begin(is_read=True)
         if self._round is not None and not self._round.done():
             await asyncio.wait([self._round], timeout=WAIT_S)
 
     def shown(self, groups: Iterable[ConsumerGroupMetadata]) -> list[tuple[str, TopicLag]]:
-        """Return the latest figures of these groups, for topics that are still there."""
+        """Return the latest statistics of these groups, for topics that are still there."""
         topics = {topic.name for topic in self._image().topics.values()}
         measured = ((one.group_id, self._measured.get(one.group_id, _UNMEASURED).lags) for one in groups)
         return [(group_id, lag) for group_id, lags in measured for lag in lags if lag.topic in topics]

@@ -1,6 +1,6 @@
 """How far a group is behind, from the partitions that its coordinator describes. Pure.
 
-The client, its commands and the web console all take their figures from here. An unknown lag is None, never 0.
+The client, its commands and the web console all take their statistics from here. An unknown lag is None, never 0.
 """
 
 from collections.abc import Iterable

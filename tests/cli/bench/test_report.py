@@ -57,7 +57,7 @@ def usage(node_id: int, cpu_time_ms: int | None, uptime_ms: int | None, reason: 
     return BrokerUsage(node_id, cpu_time_ms, None if cpu_time_ms is None else 7, uptime_ms, error)
 
 
-def test_the_document_has_the_figures_and_is_json() -> None:
+def test_the_document_has_the_statistics_and_is_json() -> None:
     shown = json.loads(json.dumps(document(report_of(tally()))))
     assert (shown["records"], shown["records_per_s"], shown["bytes_per_s"]) == (1000, 500.0, 50_000.0)
     assert shown["client"] == {"cpu_s": 2.0, "cpus": 0.5, "resident_bytes": 64 << 20, "interpreter": interpreter()}

@@ -92,13 +92,13 @@ async def test_an_unknown_node_is_named(penstock: Penstock) -> None:
     assert (done.code, b"no node 9 is registered, only [1, 2, 3]" in done.err) == (1, True)
 
 
-async def test_the_figures_are_told_with_a_refusal(cluster: Cluster) -> None:
+async def test_the_statistics_are_told_with_a_refusal(cluster: Cluster) -> None:
     async with Admin(cluster.bootstrap()) as admin:
         with pytest.raises(InvalidRequestError):
             await admin.store_room(9)
         assert await admin.store_room(1) == StoreRoom(1, 100 * MIB, 400 * MIB)
         cluster.unary_faults.append(Reason.STORE_FULL)
-        with pytest.raises(PenstockError, match="injected"):  # one without figures
+        with pytest.raises(PenstockError, match="injected"):  # one without statistics
             await admin.store_room(1)
 
 

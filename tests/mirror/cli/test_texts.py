@@ -1,4 +1,4 @@
-"""The figures and sentences of `penstock mirror` that no small cluster shows."""
+"""The statistics and sentences of `penstock mirror` that no small cluster shows."""
 
 from types import SimpleNamespace
 

@@ -142,9 +142,9 @@ async def test_one_node_exports_a_mirror_and_health_tells_its_stop_until_the_pro
         found = await exported(cluster, node_id, topic=mirrored.name)
         return {name: value for name, value in found.items() if name.startswith("mirror")}
 
-    figures = await until(shown, lambda found: "mirror_status stopped" in found)
-    assert 1.5 <= figures.pop("mirror_lag_seconds") < 1_500  # with the age of the report, and not in ms
-    assert figures == {
+    stats = await until(shown, lambda found: "mirror_status stopped" in found)
+    assert 1.5 <= stats.pop("mirror_lag_seconds") < 1_500  # with the age of the report, and not in ms
+    assert stats == {
         "mirror_status stopped": 1,
         "mirror_lag_records": 7,
         "mirror_stopped_partitions": 1,

@@ -21,7 +21,7 @@ from tests.node.partitions.test_reached_quota import (
 
 class Room:
     def __init__(self, state=DiskSpaceState.FULL):
-        self.state, self.figures, self.left = state, DiskSpaceStats(10**6, 10**6, 0, 0), 80_000
+        self.state, self.stats, self.left = state, DiskSpaceStats(10**6, 10**6, 0, 0), 80_000
 
     def reserve_budget(self):
         return ReserveBudget(self.left, 20_000)
@@ -63,7 +63,7 @@ def test_letters_that_free_records_pass_a_share_that_others_have_used_up_but_not
 def test_more_follow_when_room_was_made():
     replica, room = with_full(1)
     assert taken(replica) == 3
-    room.figures = room.figures._replace(used=10**6 - 1)
+    room.stats = room.stats._replace(used=10**6 - 1)
     assert [taken(replica), taken(replica)] == [3, 0]
     replica.letter_reserve.renew()
     assert taken(replica) == 3
@@ -86,5 +86,5 @@ def test_a_large_letter_leaves_room_for_the_small_ones_of_other_topics():
     reserve = DeadLetterReserve(room := Room())
     reserve.admit(b"large", 25_000)()
     assert [bool(reserve.admit(b"other", size)) for size in (1_000, 25_000)] == [True, False]
-    room.figures = room.figures._replace(used=10**6 - 1)
+    room.stats = room.stats._replace(used=10**6 - 1)
     assert reserve.admit(b"other", 25_000)

@@ -36,7 +36,7 @@ class Stores:
     """The leader's own store, and what the metadata says of three nodes. The third has no replica."""
 
     def __init__(self):
-        self.state, self.figures = DiskSpaceState.OK, DiskSpaceStats(0, 50 * ALLOWANCE, 0, 0)
+        self.state, self.stats = DiskSpaceState.OK, DiskSpaceStats(0, 50 * ALLOWANCE, 0, 0)
         self.image = World.with_nodes(3).image
         self.overdraft = QuotaOverdraft(1, self, lambda: self.image)
 

@@ -176,7 +176,7 @@ def test_only_asked_nothing_begins(requests: Any) -> None:
     assert asked.begun == 1
 
 
-def test_a_refusal_has_the_figures(requests: Any) -> None:
+def test_a_refusal_has_the_statistics(requests: Any) -> None:
     asked = requests(image((ALL, (1, 2))))
     with pytest.raises(PenstockError) as refused:
         asked.compaction.request(validate_only=False)

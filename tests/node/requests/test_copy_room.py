@@ -37,8 +37,8 @@ def why_wait(world, unsaved, **differences):
     topic = TopicInfo(KEY.topic_id, "t", case.config, infos)
     follower = NodeInfo(2, 1, b"", b"", address, address, store_state=case.follower)
     image = MetadataImage(topics={KEY.topic_id: topic}, nodes={2: follower})
-    figures = DiskSpaceStats(round((20 - case.room) * unsaved), 20 * unsaved, 0, 0)
-    guard = CopyRoomGuard(1, case.location, SimpleNamespace(state=case.own, figures=figures), lambda: image)
+    stats = DiskSpaceStats(round((20 - case.room) * unsaved), 20 * unsaved, 0, 0)
+    guard = CopyRoomGuard(1, case.location, SimpleNamespace(state=case.own, stats=stats), lambda: image)
     return guard.why_wait(world.partition, topic)
 
 

@@ -212,7 +212,7 @@ class Promoting(Job):
             job = ForcedPromotionJob(target, PATIENCE_MS, self.tell)
             with self.explained(MirrorError):
                 await job.run(self.names)
-                self.check(self.world.figures.on_forced, self, job.result)
+                self.check(self.world.stats.on_forced, self, job.result)
             self.check(audit.on_forced, self, job.result)
             return
         options = PromotionOptions(QUIET_MS, PATIENCE_MS, self.copy_options(), self.with_groups)

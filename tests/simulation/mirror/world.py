@@ -13,10 +13,10 @@ from tests.simulation.cluster.world import World
 from tests.simulation.kernel.scheduler import START
 from tests.simulation.mirror.audit import Audit
 from tests.simulation.mirror.faults import MirrorFaults
-from tests.simulation.mirror.figures import FigureAudit
 from tests.simulation.mirror.inspections import Watching
 from tests.simulation.mirror.kafka_cluster import KafkaCluster
 from tests.simulation.mirror.programs import Movers, Promoting, RunningMirror
+from tests.simulation.mirror.stats import StatsAudit
 from tests.violation import Violation
 
 SMALL = (
@@ -51,7 +51,7 @@ class MirrorWorld(World):
         self.audit.accepts_gaps = traits.accepts_gaps
         for moment in ("on_image", "on_extended", "on_progress"):
             getattr(self.checks, f"_{moment}").append(self._failing(getattr(self.audit, moment)))
-        self.figures = FigureAudit(self)
+        self.stats = StatsAudit(self)
         self.faults = MirrorFaults(self)
         self.mirrors = [RunningMirror(self.workload._site(f"mirror{number}"), self) for number in (0, 1)]
         self.movers = Movers(self.workload._site("movers"), self)
@@ -85,7 +85,7 @@ class MirrorWorld(World):
                 stack.enter_context(mock.patch.object(module, name, value))
             self._run_plan()
             self._await(self._still_running, "jobs do not end")
-            self._await(self.figures.behind_wrongly, "the figures are wrong")
+            self._await(self.stats.behind_wrongly, "the figures are wrong")
             self.kafka.end_all()
             self._await(self._behind, "the mirror has not caught up")
             self._promote_all()

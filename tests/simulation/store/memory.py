@@ -346,7 +346,7 @@ class MemoryRoom(DiskSpaceGuard):
         return DiskSpaceState.FULL if self._is_full() else DiskSpaceState.OK
 
     @property
-    def figures(self) -> DiskSpaceStats:
+    def stats(self) -> DiskSpaceStats:
         """Nothing here takes room."""
         return DiskSpaceStats(0, 0, 0, 0)
 

@@ -179,11 +179,11 @@ def table(groups: Mapping[str, tuple[Findings, Findings]]) -> str:
     """Return a table of the findings of each group, with Penstock and with Kafka."""
     rows = [["Penstock / Kafka", "waits", "longest, s", "total, s", "two owners", "removed"]]
     for name, both in groups.items():
-        penstock, kafka = (_figures(found) for found in both)
+        penstock, kafka = (_stats(found) for found in both)
         rows.append([name, *(f"{here:>5} / {there:<5}" for here, there in zip(penstock, kafka, strict=True))])
     return "\n".join(f"  {name:<22}{''.join(f'{cell:^15}' for cell in cells)}".rstrip() for name, *cells in rows)
 
 
-def _figures(found: Findings) -> list[object]:
+def _stats(found: Findings) -> list[object]:
     times = [f"{found.longest.seconds:.1f}", f"{found.total_s:.1f}"]
     return [len(found.waits), *times, len(found.overlaps), len(found.removals)]

@@ -101,6 +101,6 @@ def test_a_history_is_read_as_it_was_written() -> None:
     assert History.parse(history.text()) == history
 
 
-def test_the_table_has_penstocks_figures_before_kafkas() -> None:
+def test_the_table_has_penstocks_statistics_before_kafkas() -> None:
     _, row = table({"g": (handovers(6, 2), handovers(3))}).splitlines()
     assert " ".join(row.split()) == "g 2 / 1 6.0 / 3.0 4.0 / 1.5 0 / 0 0 / 0"

@@ -5,7 +5,7 @@ from tests.suites.frameworks.observations import Observation
 from tests.suites.results import Outcome, Result
 
 FACTOR = 2
-"""Penstock may have so many times Kafka's figure, plus one of the following margins."""
+"""Penstock may have so many times Kafka's statistic, plus one of the following margins."""
 PAUSE_MARGIN_S = 5.0
 REPEATED_MARGIN = 30
 LOGGED_MARGIN = 10

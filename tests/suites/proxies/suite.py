@@ -17,7 +17,7 @@ from tests.suites.proxies.site import Site, site
 from tests.suites.results import Outcome, Result
 
 Check = Callable[[], str | None]
-"""Raises if it fails. It may return figures."""
+"""Raises if it fails. It may return statistics."""
 EXAMPLES = {
     "Python": partial(programs.python, "orders"),
     "Node.js": partial(programs.node, "orders"),

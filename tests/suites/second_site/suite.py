@@ -38,8 +38,8 @@ from tests.suites.second_site.events import (
     new_order,
     senders_since,
 )
-from tests.suites.second_site.figures import MANUAL, REFUSED, Figures, statements
 from tests.suites.second_site.sites import TOPICS, Loss, Name, Operator, Site
+from tests.suites.second_site.stats import MANUAL, REFUSED, Stats, statements
 from tests.suites.second_site.with_librdkafka import settings_of
 
 HERE = Path(__file__).parent
@@ -139,17 +139,17 @@ class SecondSite:
 
     def _switch(self, title: str, switch: Switch, source: Site, target: Site) -> None:
         operator = self._operator(source, target)
-        figures = Figures(self._harness, operator, (source, target), self._events, self._plan.slack_s)
+        stats = Stats(self._harness, operator, (source, target), self._events, self._plan.slack_s)
         ends = source.ends()
         self._reach(f"{title}.groups-and-queues-run", source, ends)
-        figures.dry_run(self._groups)
+        stats.dry_run(self._groups)
         slow_worker = self._hold_jobs(title, source)
         mirror = operator.start(MANUAL.command("run"))
-        figures.wait()
+        stats.wait()
         self._reach(f"{title}.groups-and-queues-follow", target, ends)
         held = self._open_transaction(title, source) if switch.behind_transaction else {}
         until_s = time.monotonic() + FOLLOWED_S * switch.behind_transaction
-        figures.all_others(held)
+        stats.all_others(held)
         if switch.loss is None:
             slow_worker.process.stdin.close()
             slow_worker.process.wait(WAIT_TIMEOUT_S)

@@ -27,6 +27,7 @@ if _version_not_supported:
 
 class FiguresServiceStub:
     """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
+    The code says "stats" where these names say "figures".
     """
 
     def __init__(self, channel):
@@ -49,6 +50,7 @@ class FiguresServiceStub:
 
 class FiguresServiceServicer:
     """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
+    The code says "stats" where these names say "figures".
     """
 
     def GetFigures(self, request, context):
@@ -87,6 +89,7 @@ def add_FiguresServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class FiguresService:
     """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
+    The code says "stats" where these names say "figures".
     """
 
     @staticmethod

@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class FiguresServiceStub:
-    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions."""
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
+    The code says "stats" where these names say "figures".
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -39,7 +41,9 @@ class FiguresServiceStub:
 
 @_typing.type_check_only
 class FiguresServiceAsyncStub(FiguresServiceStub):
-    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions."""
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
+    The code says "stats" where these names say "figures".
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetFigures: _aio.UnaryUnaryMultiCallable[_figures_pb2.GetFiguresRequest, _figures_pb2.GetFiguresResponse]  # type: ignore[assignment]
@@ -47,7 +51,9 @@ class FiguresServiceAsyncStub(FiguresServiceStub):
     """Measures the lags of the groups that the node coordinates."""
 
 class FiguresServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions."""
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
+    The code says "stats" where these names say "figures".
+    """
 
     @_abc_1.abstractmethod
     def GetFigures(

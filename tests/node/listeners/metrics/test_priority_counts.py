@@ -21,7 +21,7 @@ async def test_only_a_queue_with_priorities_has_series_for_them():
     for queue in coordinator.core.queues.values():
         queue.all_partitions()[0].end_offset = 7
     await coordinator.waiting()
-    families = {one.name: one.samples for one in queue_metrics(coordinator.monitor.figures, 1)}
+    families = {one.name: one.samples for one in queue_metrics(coordinator.monitor.stats, 1)}
     samples = families["penstock_queue_priority_waiting_jobs"]
     assert [(one.labels, one.value) for one in samples] == [({"queue": "a", "priority": "10"}, 7)]
 

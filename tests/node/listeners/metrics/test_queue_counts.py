@@ -38,7 +38,7 @@ class Coordinator:
 
     async def waiting(self):
         await self.monitor.refresh()
-        return {one.queue: one.counts.waiting for one in self.monitor.figures.shown}
+        return {one.queue: one.counts.waiting for one in self.monitor.stats.shown}
 
 
 async def test_a_limited_number_of_queues_is_shown_and_others_have_turns_meanwhile():
@@ -51,8 +51,8 @@ async def test_a_limited_number_of_queues_is_shown_and_others_have_turns_meanwhi
     assert len(counting.result()) == MAX_QUEUES
     assert coordinator.monitor.left_out() == len(names) - MAX_QUEUES
     assert turns > 8
-    assert coordinator.monitor.figures.queues == len(names)
-    assert sum(len(family.samples) for family in queue_metrics(coordinator.monitor.figures, 1)) == 3 + 16 * MAX_QUEUES
+    assert coordinator.monitor.stats.queues == len(names)
+    assert sum(len(family.samples) for family in queue_metrics(coordinator.monitor.stats, 1)) == 3 + 16 * MAX_QUEUES
 
 
 async def test_queues_take_turns_if_they_have_many_partitions(monkeypatch):

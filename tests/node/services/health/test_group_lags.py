@@ -1,4 +1,4 @@
-"""How old the figures of a group's lag may be when somebody reads them."""
+"""How old the statistics of a group's lag may be when somebody reads them."""
 
 import asyncio
 from dataclasses import replace
@@ -35,7 +35,9 @@ class Lags(GroupLagMonitor):
         return [pb.GroupPartition(topic=topic, lag=self.measured, lag_time={}) for topic in ("t", "deleted")]
 
 
-async def test_who_reads_gets_figures_of_now_and_none_of_topics_that_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_reads_gets_statistics_of_now_and_none_of_topics_that_are_gone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     world, now_s = World.with_nodes(3), [100.0]
     world.create("t")
     monkeypatch.setattr(module, "loop_s", lambda: now_s[0])

@@ -133,7 +133,7 @@ def test_what_nodes_know_of_themselves_is_one_line(of: Callable[[int], Iterable[
     assert texts([replace(first, message="other words"), second]) == [text]
 
 
-def test_the_figures_of_many_nodes_are_cut_short() -> None:
+def test_the_statistics_of_many_nodes_are_cut_short() -> None:
     (text,) = texts(told(range(1, 6), lambda node: conditions.of_files(node, 900 + node, 1024)))
     assert text.endswith("(broker 1: 901 of 1024; broker 2: 902 of 1024; broker 3: 903 of 1024; and 2 more)")
 

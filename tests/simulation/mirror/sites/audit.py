@@ -6,7 +6,7 @@ from penstock.storage import PartitionKey
 from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.copying import COPIES, SOURCE
 from tests.simulation.mirror.audit import ROUNDING_S
-from tests.simulation.mirror.figures import RUNNING
+from tests.simulation.mirror.stats import RUNNING
 from tests.violation import Violation
 
 
@@ -35,7 +35,7 @@ class SwitchAudit:
     def _breach(self, text):
         self._world.fail(Violation(text))
 
-    # ---- figures
+    # ---- statistics
 
     def _since(self, asked, ago_ms):
         """An age does not count how long reports were on their way. One without an answer may be so still."""

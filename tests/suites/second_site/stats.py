@@ -39,7 +39,7 @@ def _outside(what: str, low: int, said: int, high: int) -> list[str]:
     return [] if low <= said <= high else [f"{what} is {said}, but the truth was from {low} to {high}"]
 
 
-class Figures:
+class Stats:
     """Each method runs a command and notes results. The truth is read before it and after it."""
 
     def __init__(

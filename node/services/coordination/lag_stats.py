@@ -1,9 +1,9 @@
 """Measures the lags of many groups that this node coordinates, for the web console of any node.
 
 First each group is compared with the ends of its logs, which reads no log and gives an upper bound. Then some get the
-exact figures of DescribeGroup: those that the page shows, and those with the highest bounds. Groups are measured in
+exact statistics of DescribeGroup: those that the page shows, and those with the highest bounds. Groups are measured in
 batches that share their questions to the leaders, and the event loop serves others between two groups. Nothing is kept
-between calls, so no figure is older than its call.
+between calls, so no statistic is older than its call.
 """
 
 import asyncio
@@ -75,7 +75,7 @@ def partition_message(row: GroupPartition) -> pb.PartitionLag:
 
 
 @dataclass(frozen=True, slots=True)
-class GroupLagFigures:
+class GroupLagStats:
     """The measurement of many groups' lags. Loop thread only."""
 
     image: Callable[[], MetadataImage]

@@ -1,6 +1,6 @@
 """Holds what the mirror's commands tell the operator against the source's past (rule 79).
 
-A figure may overstate a loss, and never understate it. The methods raise Violation.
+A statistic may overstate a loss, and never understate it. The methods raise Violation.
 """
 
 from typing import NamedTuple
@@ -24,7 +24,7 @@ class Claim(NamedTuple):
     left_out: str
 
 
-class FigureAudit:
+class StatsAudit:
     def __init__(self, world):
         self._kafka, self._audit, self._count = world.kafka, world.audit, world.checks.count
 

@@ -1,6 +1,6 @@
 """What a node adds to the description of a queue."""
 
-from penstock.node.services.coordination.queue_figures import dead_letter_topics, priorities
+from penstock.node.services.coordination.queue_stats import dead_letter_topics, priorities
 from penstock.protocol.dead_letter_rules import is_default_of
 from penstock.v1 import queue_service_pb2 as pb
 

@@ -1,4 +1,7 @@
-"""FiguresService: serves this node's statistics ("figures") to any node's web console, and fetches other nodes'."""
+"""Serves this node's statistics to any node's web console, and fetches those of other nodes.
+
+The names of the internal service and of its messages say "figures".
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -12,7 +15,7 @@ from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.partitions.sizes import total_bytes
 from penstock.node.parts.subsystems import Subsystems
 from penstock.node.process.clock import loop_s, monotonic_ms
-from penstock.node.services.coordination.lag_figures import MEASURE_S
+from penstock.node.services.coordination.lag_stats import MEASURE_S
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.errors import PenstockError
@@ -23,10 +26,10 @@ TIMEOUT_S = 2.0
 """How long a console page waits for a frozen node."""
 LAGS_TIMEOUT_S = MEASURE_S + TIMEOUT_S
 
-FiguresOrError = pb.GetFiguresResponse | PenstockError
+StatsOrError = pb.GetFiguresResponse | PenstockError
 
 
-class FiguresService(services.FiguresServiceServicer):
+class StatsService(services.FiguresServiceServicer):
     """Reports log sizes, traffic rates and the groups that read a topic, even while the node serves no clients."""
 
     def __init__(self, config: NodeConfig, parts: Subsystems, usage: Callable[[], GetBrokerUsageResponse]) -> None:
@@ -34,14 +37,14 @@ class FiguresService(services.FiguresServiceServicer):
         self._usage = usage
 
     async def GetFigures(self, request: pb.GetFiguresRequest, context: Context) -> pb.GetFiguresResponse:  # noqa: N802
-        """Return this node's figures."""
+        """Return this node's statistics."""
         del context
         return self._own(request)
 
     async def GetGroupLags(self, request: pb.GetGroupLagsRequest, context: Context) -> pb.GetGroupLagsResponse:  # noqa: N802
         """Return the lags of groups that this node coordinates."""
         del context
-        return await self._parts.groups.lag_figures.measure(request)
+        return await self._parts.groups.lag_stats.measure(request)
 
     async def group_lags(self, node_id: int, request: pb.GetGroupLagsRequest) -> pb.GetGroupLagsResponse:
         """Ask a node for the lags of its groups. Raises PenstockError, at the latest after LAGS_TIMEOUT_S."""
@@ -50,17 +53,17 @@ class FiguresService(services.FiguresServiceServicer):
             return services.FiguresServiceStub(channel).GetGroupLags(request, timeout=left_s)
 
         if node_id == self._config.node_id:
-            return await self._parts.groups.lag_figures.measure(request)
+            return await self._parts.groups.lag_stats.measure(request)
         return await self._parts.cluster.readers_forwarder.call(
             Owner(node_id, "a coordinator"), send, loop_s() + LAGS_TIMEOUT_S, Effect.NONE
         )
 
-    async def of_nodes(self, node_ids: Collection[int], request: pb.GetFiguresRequest) -> dict[int, FiguresOrError]:
+    async def of_nodes(self, node_ids: Collection[int], request: pb.GetFiguresRequest) -> dict[int, StatsOrError]:
         """Ask these nodes concurrently."""
         answers = await asyncio.gather(*(self._ask(node_id, request) for node_id in node_ids))
         return dict(zip(node_ids, answers, strict=True))
 
-    async def _ask(self, node_id: int, request: pb.GetFiguresRequest) -> FiguresOrError:
+    async def _ask(self, node_id: int, request: pb.GetFiguresRequest) -> StatsOrError:
         def send(channel: grpc.aio.Channel, left_s: float) -> Awaitable[pb.GetFiguresResponse]:
             return services.FiguresServiceStub(channel).GetFigures(request, timeout=left_s)
 
