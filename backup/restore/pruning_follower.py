@@ -24,7 +24,7 @@ class PruningFollower:
         self.successor: SavedLogs | None = None
         """The backup that has the records, once the restore's own is pruned."""
         self.deleted: dict[tuple[str, int], int] = {}
-        """See BackupReader.deleted."""
+        """By topic and partition, the later start of each log whose first records the successor no longer has."""
         self._repository = repository
         self._manifest = manifest
         self._indexes = indexes
@@ -59,16 +59,13 @@ class PruningFollower:
 
         `row` is what the pruned backup's catalog has of the log. Raises BackupError if the successor has other records.
         """
-        saved, last = successor.partitions.get((log.topic_id, log.partition)), segment.listed.end - 1
-        if saved is None or not row.entries or last >= min(log.saved.stable.end, saved.stable.end):
+        if not await _has_same_records(successor, log, row, segment):
             raise self._other_records(log)
-        if last >= saved.log_start:
-            found = await _first(successor.segments(log.topic_id, log.partition, saved, last))
-            if found is None or not (found.is_index or found.listed.leader_epoch == segment.listed.leader_epoch):
-                raise self._other_records(log)
+        saved = successor.partitions[log.topic_id, log.partition]
         found = await _first(successor.segments(log.topic_id, log.partition, saved, offset))
-        found = found or StoredSegment(BackupSegment("", saved.end, saved.end, 0, 0))
-        if found.listed.start > offset:
+        if found is None:  # no records are left from there on: an empty segment stands for the log's end
+            found = StoredSegment(BackupSegment("", saved.end, saved.end, 0, 0))
+        if found.listed.start > offset:  # the log start has passed the offset since the pruned backup
             self.deleted[log.topic, log.partition] = min(saved.log_start, log.saved.stable.end)
         return found
 
@@ -81,6 +78,30 @@ class PruningFollower:
     def _other_records(self, log: PartitionToRestore) -> BackupError:
         text = f"backup {self._manifest.name} was pruned meanwhile, and later ones have other records of {log.topic}"
         return BackupError(f"{text}. Delete the topics, and restore the last backup of a day that --keep-days keeps")
+
+
+async def _has_same_records(
+    successor: SavedLogs, log: PartitionToRestore, row: IndexRow, segment: StoredSegment
+) -> bool:
+    """Return whether the successor has the records of a pruned segment, apart from those that were deleted since."""
+    later, last_offset = successor.partitions.get((log.topic_id, log.partition)), segment.listed.end - 1
+    if later is None:
+        return False  # it lacks the topic; one that was created again has another id
+    if not row.entries:
+        return False  # a log that is not in the catalog may be compacted, and then it changes anywhere
+    if last_offset >= min(log.saved.stable.end, later.stable.end):
+        # Above its last stable offset, a backup lacks the transactions that were undecided at its time. So the two
+        # can agree only below the last stable offsets of both.
+        return False
+    if last_offset < later.log_start:
+        return True  # the whole segment was deleted, so no other records can take its place
+    found = await _first(successor.segments(log.topic_id, log.partition, later, last_offset))
+    if found is None:
+        return False
+    if found.is_index:
+        return True  # a damaged index hides the segment; reading that reports the damage
+    # An unclean election may have put other records at these offsets. Those would have a later leader epoch.
+    return found.listed.leader_epoch == segment.listed.leader_epoch
 
 
 async def _first(segments: AsyncGenerator[StoredSegment]) -> StoredSegment | None:
