@@ -1,7 +1,6 @@
 """Lists the objects of tiers a few partitions at a time, since ten years of them fit neither a run nor its memory."""
 
-from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from contextlib import aclosing
 from typing import NamedTuple
 
@@ -94,8 +93,3 @@ async def highest_sequence(store: ObjectStore) -> int:
             if (name := parse_name(path)) is not None:
                 highest = max(highest, name.sequence)
     return highest
-
-
-def share_before(prefixes: Sequence[str], cursor: str) -> float:
-    """Return the share of the sorted prefixes that a listing up to a cursor has passed."""
-    return bisect_right(prefixes, cursor) / len(prefixes) if prefixes else 1.0

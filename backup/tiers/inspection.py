@@ -1,16 +1,16 @@
 """Looks for lost and damaged objects in a location with tiers. Each run lists a part of it, and reads a part.
 
-What it finds makes a partition a suspect, whose objects are all checked before its tier is continued (rule 114 in
-docs/internals/replication-rules/tiers.md). The cursors are in the report that the cluster keeps from run to run.
+`inspection_schedule` decides which parts. If they show that something is wrong with a partition, all its objects are
+checked before its tier is continued (rule 114 in docs/internals/replication-rules/tiers.md).
 """
 
-import struct
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
 
 from penstock.backup.concurrency import for_each
 from penstock.backup.errors import MISSING, ArchivedObjectError, DamagedObjectError, ObjectError
-from penstock.backup.formats.backup_format import METADATA, TIER
+from penstock.backup.formats.backup_format import METADATA
 from penstock.backup.formats.log_end import LogId
 from penstock.backup.formats.tier_catalog import IndexRow, StoredIndexes
 from penstock.backup.formats.tier_format import SHARED, IndexEntry, parse_name, prefix_of, spare_of
@@ -22,27 +22,31 @@ from penstock.backup.locations.tier_listing import (
     list_named,
     list_part,
     list_prefixes,
-    share_before,
 )
-from penstock.backup.plans.backup_plan import DAY_MS, StoredObjectInfo
+from penstock.backup.plans.backup_plan import StoredObjectInfo
+from penstock.backup.tiers.inspection_schedule import ListingSchedule, ReadingSchedule
 from penstock.v1.backup_service_pb2 import TierServiceReport
 
-LIST_COST, LIST_MS = 40, 3 * DAY_MS
-"""A run spends about this many requests on its part of the listing, or as many as it takes to list all in this time."""
-VERIFIED_SEGMENTS, VERIFIED_BYTES, VERIFY_MS = 16, 32 * 1024 * 1024, 365 * DAY_MS
-"""A run reads this many segments or bytes, or as many as it takes to read all in this time."""
-LONGEST_PAUSE_MS = 31 * DAY_MS
-"""A run makes up for at most this time without one, so a wrong clock does not have everything read at once."""
 MAX_REPORTED = 64
 """The most names of damaged objects in a report."""
-_CURSOR_LOG, _CURSOR_OFFSETS = struct.Struct(">16sI"), struct.Struct(">qq")
+
+
+@dataclass(slots=True)
+class _PartToRead:
+    """What one run reads of the latest backup's logs."""
+
+    segments: list[tuple[LogId, StoredSegment]] = field(default_factory=list)
+    indexes: list[str] = field(default_factory=list)
+    """The paths of the indexes that begin with one of the segments."""
+    rest: tuple[LogId, range] | None = None
+    """The log and the offsets that come next, or None if these segments are the last ones."""
 
 
 class TierInspection:
     """What one run knows of the location's health. All methods raise BackupError."""
 
     def __init__(self, repository: BackupRepository, indexes: IndexReader, report: TierServiceReport) -> None:
-        """`report` is that of the last run. Its cursors are moved on."""
+        """`report` is that of the last run. It is updated for the next one."""
         self._repository = repository
         self._indexes = indexes
         self._report = report
@@ -53,110 +57,105 @@ class TierInspection:
         self.lost: dict[IndexEntry, str] = {}
         """The entries that stay in the catalog although they cannot be read, each with its path."""
         self.checks_all = False
-        """Whether every partition is a suspect, and its packed segments are read."""
-        self._suspects: set[LogId] = set()
+        """Whether every partition needs a check, in which its packed segments are read too."""
+        self._logs_to_check: set[LogId] = set()
         self._shared: dict[str, StoredObjectInfo] = {}
+        """The objects that belong to no single partition, such as packs. Each run lists all of them."""
         self._indexes_to_mend: set[str] = set()
 
     # ---- the listing
 
     async def list_part(self, base: StoredIndexes | None, now_ms: int) -> None:
         """List the packs and the next few partitions, and compare them with the catalog that this run continues."""
-        store, report = self._repository.store, self._report
+        store = self._repository.store
         self._shared = await list_prefixes(store, [SHARED])
-        logs = () if base is None else base.logs
-        owners = {log: [prefix_of(*one) for one in base.owners(log)] for log in logs} if base is not None else {}
-        prefixes = sorted({prefix for some in owners.values() for prefix in some})
-        credit = LIST_COST - report.list_debt
-        if not report.list_cursor and (credit > 0 or abs(now_ms - report.list_began_ms) >= LIST_MS):
-            report.list_began_ms, report.list_cursor, credit = now_ms, TIER, max(1, credit)
-        due_share = abs(now_ms - report.list_began_ms) / LIST_MS
-
-        def is_enough(cost: int, cursor: str) -> bool:
-            return cost >= credit and share_before(prefixes, cursor) >= due_share
-
-        if report.list_cursor and not is_enough(0, report.list_cursor):
-            self.listing = await list_part(store, report.list_cursor, is_enough)
-            report.list_cursor, credit = self.listing.end, credit - self.listing.cost
-        report.list_debt = max(0, -credit)
+        # A restored log also has objects under the prefixes of the topics that it continues.
+        prefixes = {} if base is None else {log: [prefix_of(*one) for one in base.owners(log)] for log in base.logs}
+        schedule = ListingSchedule(self._report, sorted({one for some in prefixes.values() for one in some}), now_ms)
+        schedule.begin_pass_if_due()
+        if schedule.is_due():
+            self.listing = await list_part(store, self._report.list_cursor, schedule.is_enough)
+            schedule.end_run(self.listing.cost, self.listing.end)
+        else:
+            schedule.end_run(0, self._report.list_cursor)
         if base is not None:
-            await self._compare(base, owners)
+            self._note_known_damage(base, prefixes)
+            if self.listing is not None:
+                await self._compare(self.listing, base, prefixes)
 
-    async def _compare(self, base: StoredIndexes, owners: dict[LogId, list[str]]) -> None:
-        listing, needed = self.listing, dict[str, LogId]()
-        packs = {
+    def _note_known_damage(self, base: StoredIndexes, prefixes: dict[LogId, list[str]]) -> None:
+        """Have the logs checked that need a lost pack, or an object that the last run has reported as damaged."""
+        bad_packs = {
             path for path, size in base.packs.items() if path in self.damaged or not _has(self._shared, path, size)
         }
-        damaged = {prefix_of(*name[:2]) for name in map(parse_name, self.damaged) if name is not None}
-        for log, prefixes in owners.items():
-            in_packs = (one.path(0) for one in base.row(log).entries if one.is_packed) if packs else ()
-            if not damaged.isdisjoint(prefixes) or not packs.isdisjoint(in_packs):
-                self._suspects.add(log)
-            if listing is not None and any(map(listing.covers, prefixes)):
-                for entry in await self._indexes.segments(base.row(log).entries, log.partition, 0):
-                    if not entry.is_packed and listing.covers(prefix_of(entry.topic_id, log.partition)):
-                        needed[path := entry.path(log.partition)] = log
-                        if entry.height or not _has(listing.objects, path, entry.stored_bytes):
-                            self._suspects.add(log)
-        if listing is not None:
-            present = {path: listing.objects[path] for path in needed.keys() & listing.objects.keys()}
-            self._suspects.update(needed[path] for path in await self._repository.archived(present, present))
+        bad_prefixes = {prefix_of(*name[:2]) for name in map(parse_name, self.damaged) if name is not None}
+        for log, own_prefixes in prefixes.items():
+            own_packs = (one.path(0) for one in base.row(log).entries if one.is_packed) if bad_packs else ()
+            if not bad_prefixes.isdisjoint(own_prefixes) or not bad_packs.isdisjoint(own_packs):
+                self._logs_to_check.add(log)
+
+    async def _compare(self, listing: TierListing, base: StoredIndexes, prefixes: dict[LogId, list[str]]) -> None:
+        """Have the logs checked of which the listed part lacks an object, or has it in another size or archived."""
+        log_by_path: dict[str, LogId] = {}
+        for log, own_prefixes in prefixes.items():
+            if not any(map(listing.covers, own_prefixes)):
+                continue
+            for entry in await self._indexes.segments(base.row(log).entries, log.partition, 0):
+                if not entry.is_packed and listing.covers(prefix_of(entry.topic_id, log.partition)):
+                    log_by_path[path := entry.path(log.partition)] = log
+                    if _is_unreadable_index(entry) or not _has(listing.objects, path, entry.stored_bytes):
+                        self._logs_to_check.add(log)
+        present = {path: listing.objects[path] for path in log_by_path.keys() & listing.objects.keys()}
+        self._logs_to_check.update(log_by_path[path] for path in await self._repository.archived(present, present))
 
     # ---- the reading
 
     async def verify_part(self, saved: SavedLogs, now_ms: int) -> None:
-        """Read the next segments of the latest backup, and its schemas. After the last segment, read all else."""
-        report = self._report
-        passed_ms = max(0, now_ms - (report.verify_cursor_ms or saved.manifest.created_ms))
-        share = saved.manifest.size * min(passed_ms, LONGEST_PAUSE_MS) // VERIFY_MS
-        if not report.verify_cursor:
-            report.verify_began_ms = now_ms
-        chosen, indexes, cursor = await self._next_segments(saved, share)
+        """Read the next segments of the latest backup, and its schemas. After the last segment, read its queues too."""
+        schedule = ReadingSchedule(self._report, saved.manifest, now_ms)
+        schedule.begin_pass_if_due()
+        part = await self._next_part(saved, schedule)
+        metadata = [path for path in saved.manifest.objects if path.startswith(METADATA)]
+        if part.rest is not None:
+            metadata = metadata[:1]  # the first object has the schemas, and the others the states of queues
+        await for_each(part.segments, self._verify_segment, OBJECTS_AT_ONCE)
+        await for_each([*part.indexes, *metadata], self._verify_object, OBJECTS_AT_ONCE)
+        schedule.end_run(part.rest)
 
-        async def check(found: tuple[LogId, StoredSegment]) -> None:
-            try:
-                await found[1].read(self._repository)
-            except ObjectError:
-                self.damaged.add(found[1].path)
-                self._suspects.add(found[0])
+    async def _verify_segment(self, found: tuple[LogId, StoredSegment]) -> None:
+        log, segment = found
+        try:
+            await segment.read(self._repository)
+        except ObjectError:
+            self.damaged.add(segment.path)
+            self._logs_to_check.add(log)
 
-        async def check_whole(path: str) -> None:
-            try:
-                await self._repository.read(spare_of(path) if parse_name(path) else path)
-            except ObjectError:
-                (self._indexes_to_mend if parse_name(path) else self.damaged).add(path)
+    async def _verify_object(self, path: str) -> None:
+        """Read an object of metadata, or the second copy of an index. The first one was read to find the segments."""
+        is_index = parse_name(path) is not None
+        try:
+            await self._repository.read(spare_of(path) if is_index else path)
+        except ObjectError:
+            (self._indexes_to_mend if is_index else self.damaged).add(path)
 
-        others = [path for path in saved.manifest.objects if path.startswith(METADATA)][: 1 if cursor else None]
-        await for_each(chosen, check, OBJECTS_AT_ONCE)
-        await for_each([*indexes, *others], check_whole, OBJECTS_AT_ONCE)
-        report.verify_cursor, report.verify_cursor_ms = cursor, now_ms
-        report.verified_ms = report.verified_ms if cursor else report.verify_began_ms
-
-    async def _next_segments(
-        self, saved: SavedLogs, least_bytes: int
-    ) -> tuple[list[tuple[LogId, StoredSegment]], list[str], bytes]:
-        """Return the segments to read, the catalog's indexes above them, and the cursor for the next run.
-
-        The cursor has the end that its log had when the pass reached it, since a busy log would keep the pass for ever.
-        """
-        chosen, indexes, size = list[tuple[LogId, StoredSegment]](), list[str](), 0
+    async def _next_part(self, saved: SavedLogs, schedule: ReadingSchedule) -> _PartToRead:
+        """Collect segments from the cursor on, until the schedule has enough."""
+        part, size_bytes = _PartToRead(), 0
         for (topic_id, partition), one in sorted(saved.partitions.items()):
             log = LogId(bytes.fromhex(topic_id), partition)
-            key, cursor = _CURSOR_LOG.pack(*log), self._report.verify_cursor
-            if key < cursor[: len(key)]:
+            if (offsets := schedule.offsets_left(log, one.end)) is None:
                 continue
-            is_begun = cursor.startswith(key) and len(cursor) == len(key) + _CURSOR_OFFSETS.size
-            offset, end = _CURSOR_OFFSETS.unpack(cursor[len(key) :]) if is_begun else (0, one.end)
-            async with aclosing(saved.segments(topic_id, partition, one, offset)) as segments:
+            async with aclosing(saved.segments(topic_id, partition, one, offsets.start)) as segments:
                 async for segment in segments:
-                    if segment.listed.start >= end:
+                    if segment.listed.start >= offsets.stop:
                         break
-                    if size >= least_bytes and (len(chosen) >= VERIFIED_SEGMENTS or size >= VERIFIED_BYTES):
-                        return chosen, indexes, key + _CURSOR_OFFSETS.pack(segment.listed.start, end)
-                    chosen.append((log, segment))
-                    size += segment.listed.size
-                    indexes += await self._indexes_from(saved.row(topic_id, partition), partition, segment)
-        return chosen, indexes, b""
+                    if schedule.is_enough(len(part.segments), size_bytes):
+                        part.rest = log, range(segment.listed.start, offsets.stop)
+                        return part
+                    part.segments.append((log, segment))
+                    size_bytes += segment.listed.size
+                    part.indexes += await self._indexes_from(saved.row(topic_id, partition), partition, segment)
+        return part
 
     async def _indexes_from(self, row: IndexRow, partition: int, segment: StoredSegment) -> list[str]:
         """Return the indexes that begin with a segment. So each is returned once in a pass."""
@@ -167,16 +166,19 @@ class TierInspection:
                 entries = await self._indexes.children(entry, partition)
         return paths
 
-    # ---- suspects
+    # ---- the check of a whole partition
 
     def needs_check(self, log: LogId) -> bool:
         """Return whether a partition's objects must be checked before its row is continued."""
-        return self.checks_all or log in self._suspects
+        return self.checks_all or log in self._logs_to_check
 
     async def problems(
         self, log: LogId, segments: Sequence[IndexEntry], doubted_offset: int = -1
     ) -> dict[IndexEntry, ObjectError]:
-        """Return what is wrong with each of a partition's segments that cannot be read."""
+        """Return what is wrong with each of a partition's segments that cannot be read.
+
+        A segment is read only if there is a reason to doubt it. `doubted_offset` is one that the leader failed to read.
+        """
         paths = {entry: entry.path(log.partition) for entry in segments}
         own = [path for entry, path in paths.items() if not entry.is_packed]
         wanted = {path: entry.stored_bytes for entry, path in paths.items() if entry.size_bytes}
@@ -187,7 +189,9 @@ class TierInspection:
 
         async def check(entry: IndexEntry) -> None:
             path = paths[entry]
-            is_doubted = path in self.damaged or entry.start <= doubted_offset < entry.end or entry.height > 0
+            is_doubted = (
+                path in self.damaged or entry.start <= doubted_offset < entry.end or _is_unreadable_index(entry)
+            )
             if path in archived:
                 found[entry] = ArchivedObjectError(path)
             elif not entry.height and not entry.size_bytes:
@@ -200,6 +204,8 @@ class TierInspection:
 
         await for_each(segments, check, OBJECTS_AT_ONCE)
         return found
+
+    # ---- the end of the run
 
     async def mend_indexes(self) -> list[str]:
         """Write the lost copy of each index of which the other one is intact. Return messages for the operator."""
@@ -221,6 +227,11 @@ class TierInspection:
     def conclude(self) -> None:
         """Put what is lost into the report, so that the next run checks it again."""
         self._report.damaged[:] = sorted({*self.lost.values()})[:MAX_REPORTED]
+
+
+def _is_unreadable_index(entry: IndexEntry) -> bool:
+    """Whether an entry among a log's segments is that of an index, which is there only if it could not be read."""
+    return entry.height > 0
 
 
 def _has(present: dict[str, StoredObjectInfo], path: str, size: int) -> bool:

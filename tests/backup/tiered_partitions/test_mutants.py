@@ -168,7 +168,7 @@ MUTANTS = {
     "an earlier catalog is attached": (112, apply_tiers, "_stale_part", "if is_attach and", "if False and"),
     "pruning passes a commit": (112, PruneJob, "_unneeded_in_tiers", "if tiers.state.catalog != catalog:", "if False:"),
     "an index has one copy": (113, IndexReader, "content", "read(spare_of(path))", "read(path)"),
-    "a run reads nothing": (114, TierInspection, "verify_part", "for_each(chosen,", "for_each((),"),
+    "a run reads nothing": (114, TierInspection, "verify_part", "for_each(part.segments,", "for_each((),"),
 }
 
 

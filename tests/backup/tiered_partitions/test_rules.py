@@ -19,7 +19,7 @@ from penstock.backup.formats.tier_format import TierObjectName
 from penstock.backup.locations.folder_store import FolderObjectStore
 from penstock.backup.locations.repository import BackupRepository
 from penstock.backup.plans import backup_plan
-from penstock.backup.tiers import inspection
+from penstock.backup.tiers import inspection_schedule
 from penstock.backup.tiers.tier_recovery import save_later_records
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
@@ -587,7 +587,7 @@ async def test_rule_114_an_object_that_the_store_refuses_holds_up_nothing_else(t
 
 async def test_rule_114_a_log_that_grows_faster_than_it_is_verified_ends_its_pass(tmp_path):
     world = World(tmp_path)
-    with mock.patch.object(inspection, "VERIFIED_SEGMENTS", 1):
+    with mock.patch.object(inspection_schedule, "VERIFIED_SEGMENTS", 1):
         for _ in range(4):
             for value in "ab":  # a segment for each leader epoch
                 world.elect(world.copy_of_log())

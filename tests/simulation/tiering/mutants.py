@@ -94,7 +94,7 @@ MUTANTS = [
         "nobody hears of a damaged segment until a client needs it",
         "segment_damaged",
         "H1-",
-        Edit(TierInspection, "verify_part", "await found[1].read(self._repository)", "pass"),
+        Edit(TierInspection, "_verify_segment", "await segment.read(self._repository)", "pass"),
     ),
     _in_scene(
         115,

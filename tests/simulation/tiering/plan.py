@@ -8,7 +8,7 @@ from unittest import mock
 from penstock.backup.formats import backup_format, tier_format
 from penstock.backup.locations import index_tree, pins, tier_listing
 from penstock.backup.plans import backup_plan, pack_plan
-from penstock.backup.tiers import catalog_writer, inspection, segment_writer
+from penstock.backup.tiers import catalog_writer, inspection_schedule, segment_writer
 from penstock.node.partitions.tier import manager, partition_tier
 from tests.simulation.backups.faults import STALLS
 from tests.simulation.cluster import plan as every_plan
@@ -129,11 +129,11 @@ def in_small(seed):
         (pack_plan, "ROW_ENTRIES", rng.choice((1, 4))),
         (pack_plan, "READ_BYTES", rng.choice((300, 1 << 25))),
         (pack_plan, "GAP_BYTES", rng.choice((0, 1 << 18))),
-        (inspection, "LIST_COST", rng.choice((2, 40))),
-        (inspection, "LIST_MS", day_ms),
-        (inspection, "VERIFIED_SEGMENTS", rng.choice((1, 4))),
-        (inspection, "VERIFIED_BYTES", rng.choice((500, 1 << 25))),
-        (inspection, "VERIFY_MS", VERIFY_MS),
+        (inspection_schedule, "LIST_COST", rng.choice((2, 40))),
+        (inspection_schedule, "LIST_MS", day_ms),
+        (inspection_schedule, "VERIFIED_SEGMENTS", rng.choice((1, 4))),
+        (inspection_schedule, "VERIFIED_BYTES", rng.choice((500, 1 << 25))),
+        (inspection_schedule, "VERIFY_MS", VERIFY_MS),
         (backup_plan, "UNNEEDED_SHARE", random.Random(f"{seed} unneeded").choice((0.0, 0.5, UNLIMITED, UNLIMITED))),
         (pins, "PIN_MS", 12_000),
         (pins, "RENEW_S", 2.0),
