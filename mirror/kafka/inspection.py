@@ -8,7 +8,7 @@ still has the same topic id.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from penstock.client.records import TopicPartition
 from penstock.mirror.errors import MirrorError
@@ -34,8 +34,6 @@ _CAUSES = {
     ErrorCode.TOPIC_AUTHORIZATION_FAILED: "the mirror's user lacks the permission READ on the topic",
     ErrorCode.OFFSET_NOT_AVAILABLE: "the new leader does not know yet how much is committed",
 }
-Judge = Callable[["Query", SourceFault], SourceFault | None]
-"""Decides a divergence that may only be an epoch lost by compaction. Returns None if the copy is sound."""
 _UNKNOWN_TOPIC = SourceFault(SourceFaultKind.UNKNOWN_TOPIC, "the source has no topic with this name and id")
 
 
@@ -49,6 +47,16 @@ class Query(NamedTuple):
     current_epoch: int
     last_epoch: int
     """The last epoch that was read, at most `current_epoch`. With NO_EPOCH, divergence is not checked."""
+
+
+class Judge(Protocol):
+    """What decides a divergence that may only be an epoch lost by compaction. See `lost_epochs`."""
+
+    def start_comparison(self, query: Query, divergence: SourceFault) -> None:
+        """Begin to compare the partition with its copy in the background, unless that is under way or decided."""
+
+    def verdict(self, query: Query, divergence: SourceFault) -> SourceFault | None:
+        """Return the divergence if it is real, None if the copy is sound, and a temporary fault until that is known."""
 
 
 def unavailable(message: str) -> SourceFault:
@@ -144,8 +152,10 @@ def _judged(query: Query, answers: Sequence[Any], judge: Judge) -> SourceRead:
             f"epoch {epoch_end.leader_epoch} up to offset {epoch_end.end_offset}"
         )
         divergence = SourceFault(SourceFaultKind.DIVERGED, text)
-        # An epoch that ends below the copy's end proves the divergence. If the epoch is only missing, `judge` decides.
-        if fault := divergence if epoch_end.end_offset < offset else judge(query, divergence):
+        if epoch_end.end_offset < offset:  # an epoch that ends below the copy's end proves the divergence
+            return SourceRead(position, fault=divergence)
+        judge.start_comparison(query, divergence)  # the epoch is only missing, which compaction may explain
+        if fault := judge.verdict(query, divergence):
             return SourceRead(position, fault=fault)
     if offset < start:
         text = f"offset {offset} is below the log start {start}"

@@ -213,8 +213,8 @@ class PartitionReader:
                     "partition": index,
                     "current_leader_epoch": query.current_epoch,
                     "fetch_offset": query.position.offset,
-                    # A verdict of None means that the epoch is only lost, so the broker must not check it.
-                    "last_fetched_epoch": query.last_epoch if self._judge.verdicts.get(query, True) else -1,
+                    # The broker must not check an epoch that it has only lost.
+                    "last_fetched_epoch": -1 if self._judge.is_sound(query) else query.last_epoch,
                     "partition_max_bytes": share,
                 }
             )
@@ -279,7 +279,7 @@ class PartitionReader:
             return SourceRead(position, (), bounds)
         aborted = [AbortedTransaction(one.producer_id, one.first_offset) for one in data.aborted_transactions or ()]
         batches, fault = committed_batches(data.records, aborted, position.offset, bounds.stable_end, now_ms)
-        if batches and query in self._judge.verdicts and batches[0].leader_epoch < query.last_epoch:
+        if batches and self._judge.was_asked(query) and batches[0].leader_epoch < query.last_epoch:
             batches, fault = [], SourceFault(SourceFaultKind.DIVERGED, "its log goes on in an older leader epoch")
         read = SourceRead(position, batches, bounds, fault)
         if batches or fault:

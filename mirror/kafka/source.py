@@ -5,7 +5,6 @@ from typing import Self
 
 from penstock.client.admin.access import Acl
 from penstock.client.records import TopicPartition
-from penstock.client.tasks import end_tasks
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.kafka.cluster import Cluster, time_limit
 from penstock.mirror.kafka.groups import read_groups
@@ -108,5 +107,5 @@ class KafkaSource:
 
     async def close(self) -> None:
         """Close the connections. Calls that are under way fail."""
-        await end_tasks(self.judge.tasks.values())
+        await self.judge.close()
         await self._cluster.close()

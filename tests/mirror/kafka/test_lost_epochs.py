@@ -128,7 +128,9 @@ async def test_rule_61_a_comparison_does_not_hold_for_the_next_leader(site):
 
 @pytest.mark.deliberate_bug
 async def test_mutant_that_compares_nothing_joins_two_histories(site, monkeypatch):
-    monkeypatch.setattr(lost_epochs.LostEpochJudge, "__call__", lambda judge, one, _: judge.verdicts.setdefault(one))
+    monkeypatch.setattr(
+        lost_epochs.LostEpochJudge, "start_comparison", lambda judge, one, _: judge._verdicts.setdefault(one)
+    )
     with pytest.raises(AssertionError):
         await test_rule_61_a_lost_epoch_that_compaction_does_not_explain_is_a_divergence(site, 3, {3: 2})
 
