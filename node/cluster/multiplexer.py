@@ -37,8 +37,8 @@ type MultiplexedHandler = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
 type Answer = Callable[[bytes | PenstockError], None]
 """Takes the outcome of a call."""
-type MultiplexedStarter = Callable[[bytes, float, Answer], Stop]
-"""A handler without a task. It answers once, possibly at once, unless it raises PenstockError or is stopped."""
+type CallbackHandler = Callable[[bytes, float, Answer], Stop]
+"""A handler without a task. It calls `Answer` once, possibly at once, unless it raises PenstockError or is stopped."""
 type LateAnswer = Callable[[bytes], None]
 """Takes a response that arrived after its call was cancelled."""
 
@@ -231,19 +231,19 @@ class MultiplexClient:
 
 
 class MultiplexService(services.MultiplexServiceServicer):
-    """The service on the peer listener. `handlers` and `starters` are by the name of their method."""
+    """The service on the peer listener. Both kinds of handlers are by the name of their method."""
 
     def __init__(
-        self, handlers: Mapping[str, MultiplexedHandler], starters: Mapping[str, MultiplexedStarter] | None = None
+        self, handlers: Mapping[str, MultiplexedHandler], callback_handlers: Mapping[str, CallbackHandler] | None = None
     ) -> None:
-        self._handlers, self._starters = handlers, starters or {}
+        self._handlers, self._callback_handlers = handlers, callback_handlers or {}
 
     async def Multiplex(  # type: ignore[override]  # noqa: N802  it writes through the context
         self, request_iterator: Any, context: Any
     ) -> None:
         """Answer each call when it is finished, until the other node ends the stream."""
         del request_iterator
-        await _ServerStream(context, self._handlers, self._starters).run()
+        await _ServerStream(context, self._handlers, self._callback_handlers).run()
 
 
 def _error_of(method: str, error: Exception) -> PenstockError:
@@ -258,10 +258,10 @@ class _ServerStream:
     """The server's side of one stream."""
 
     def __init__(
-        self, context: Any, handlers: Mapping[str, MultiplexedHandler], starters: Mapping[str, MultiplexedStarter]
+        self, context: Any, handlers: Mapping[str, MultiplexedHandler], callback_handlers: Mapping[str, CallbackHandler]
     ) -> None:
         self._context = context
-        self._handlers, self._starters = handlers, starters
+        self._handlers, self._callback_handlers = handlers, callback_handlers
         self._unanswered: dict[int, Stop | None] = {}
         """What stops each call. None while its starter runs."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -297,8 +297,8 @@ class _ServerStream:
         self._unanswered[number] = None
         if len(self._unanswered) > MAX_CALLS:
             raise PenstockError(Reason.OVERLOADED, f"{MAX_CALLS} calls are being worked on already; try again")
-        if (starter := self._starters.get(method)) is not None:
-            stop = starter(request, timeout_s, partial(self._answer, number))
+        if (handler := self._callback_handlers.get(method)) is not None:
+            stop = handler(request, timeout_s, partial(self._answer, number))
         elif method in self._handlers:
             task = asyncio.create_task(self._handle(number, method, request, timeout_s))
             self._tasks.add(task)

@@ -92,14 +92,15 @@ class GrpcServers:
         services = ServiceRegistry(self.client, self._peer_services, reader)
         for subsystem in parts:
             subsystem.add_services(services)
-        add_MultiplexServiceServicer_to_server(MultiplexService(services.multiplexed, services.starters), services.peer)
+        multiplexer = MultiplexService(services.multiplexed, services.multiplexed_callbacks)
+        add_MultiplexServiceServicer_to_server(multiplexer, services.peer)
         self.cluster_service = self._new_cluster_service(reader)
         """The owner of this object must close it."""
         self.stats = StatsService(node.config, parts, self.cluster_service.usage)
         figures_pb2_grpc.add_FiguresServiceServicer_to_server(self.stats, services.peer)
         self._add_admin_services(reader)
         services.peer.add_generic_rpc_handlers(
-            (relayed((reading_of_metadata(self.cluster_service), *services.relayed)),)
+            (relayed((reading_of_metadata(self.cluster_service), *services.for_remote_subscriptions)),)
         )
         self.schemas = self._add_schemas(stack)
 

@@ -142,7 +142,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         reader = services.reader
         groups = self.service(reader).handler()
         services.client.add_generic_rpc_handlers((groups, self.mirror_service(reader).handler()))
-        services.relayed.append(groups)
+        services.for_remote_subscriptions.append(groups)
         services.multiplexed[group_room.METHOD] = self._room.answer
         forwarded = GroupService(
             self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders, self.tier_times

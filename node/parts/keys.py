@@ -68,7 +68,7 @@ class KeySubsystem(Subsystem):
         """See Subsystem."""
         services.client.add_generic_rpc_handlers((self._service.handler(),))
         services.multiplexed.update(self._handlers)
-        services.starters[confirmation.METHOD] = self._confirm
+        services.multiplexed_callbacks[confirmation.METHOD] = self._confirm
 
     def _confirm(self, request: bytes, _: float, answer: Answer) -> Stop:
         answer(self._confirmer.answer(request))

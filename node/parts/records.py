@@ -40,7 +40,10 @@ class RecordSubsystem(Subsystem):
         owners: ProducerIdOwnerCache,
     ) -> None:
         config, view, replicas = node.config, cluster.view, partitions.replicas
-        node_id, self._limits, self._view = config.node_id, config.limits, view
+        node_id, limits = config.node_id, config.limits
+        self._limits, self._view = limits, view
+
+        # What all requests need.
         self.locator = locator = PartitionLocator(
             node_id,
             view,
@@ -51,25 +54,37 @@ class RecordSubsystem(Subsystem):
             rack=config.rack,
             owners=owners,
         )
+        """Finds a partition in the metadata, and among this node's replicas."""
         self.new_partitions = NewPartitionWaiter(view, locator, cluster.others)
-        self.publisher = PublishHandler(node_id, locator, cluster.new_forwarder(cluster.write_channels), self._limits)
-        view.subscribe(self.publisher.on_image)
-        self._forwarded = ForwardedBatchHandler(locator, self.publisher, self._limits)
+        """Waits until the partitions of a new topic can be used."""
         self.quotas = QuotaManager(lambda: view.image.quotas)
-        self._fast_path = None
-        if access.allows_fast_path:
-            most_objects = self._limits.request_objects
-            self._fast_path = PublishFastPath(self.publisher, locator, self.quotas, access.guard, most_objects)
-        self.consumer = ConsumerService(locator, self._limits, self.quotas)
-        self.reads = ForwardingPartitionReader(node_id, locator, self.consumer.converted, cluster.readers_forwarder)
-        self.subscriptions = SubscriptionService(
-            config, locator, self.quotas, cluster.read_channels, cluster.readers_forwarder
-        )
+
+        # Writing.
         self.producer_ids = ProducerIdManager(
             membership.client.allocate_producer_ids,
             lambda: producer_id_base(view.image),
             cluster.forwarder.check_in_service,
         )
+        self.publisher = PublishHandler(node_id, locator, cluster.new_forwarder(cluster.write_channels), limits)
+        """Handles Publish: makes batches of the records, and appends them here or forwards them to their leader."""
+        view.subscribe(self.publisher.on_image)
+        self._forwarded_batches = ForwardedBatchHandler(locator, self.publisher, limits)
+        self._fast_path = None
+        if access.allows_fast_path:
+            self._fast_path = PublishFastPath(
+                self.publisher, locator, self.quotas, access.guard, limits.request_objects
+            )
+
+        # Reading.
+        self.consumer = ConsumerService(locator, limits, self.quotas)
+        """Handles Consume and ListOffsets."""
+        self.reads = ForwardingPartitionReader(node_id, locator, self.consumer.converted, cluster.readers_forwarder)
+        """Reads any partition, here or at its leader."""
+        self.subscriptions = SubscriptionService(
+            config, locator, self.quotas, cluster.read_channels, cluster.readers_forwarder
+        )
+        """Handles Subscribe, for which the node runs a consumer on its client's behalf, and Acknowledge."""
+
         create_topic = partial(create_internal_topic, membership.client, view)
         self.coordinator_host = CoordinatorHostNode(
             node_id, lambda: view.image, replicas, locator.check_serving, create_topic
@@ -84,16 +99,24 @@ class RecordSubsystem(Subsystem):
 
     def add_services(self, services: ServiceRegistry) -> None:
         """See Subsystem."""
-        handlers = (self.producer_service().handler(), self.consumer.handler(), self.subscriptions.handler())
-        services.client.add_generic_rpc_handlers(handlers)
+        for_clients = (self.producer_service().handler(), self.consumer.handler(), self.subscriptions.handler())
+        services.client.add_generic_rpc_handlers(for_clients)
+        self._add_peer_services(services)
+
+    def _add_peer_services(self, services: ServiceRegistry) -> None:
+        """Add what other nodes call here, mostly because this node leads a partition that their clients need."""
+        # Coordinators of groups look up offsets.
         services.peer.add_generic_rpc_handlers((self.consumer.peer_handler(),))
-        forwarded = LeaderForwardService(self._forwarded, self.reads)
-        forward_pb2_grpc.add_ForwardServiceServicer_to_server(forwarded, services.peer)
-        applied = AppliedMetadataVersionService(self._view, self.locator.leads)
-        applied_pb2_grpc.add_AppliedServiceServicer_to_server(applied, services.peer)
-        services.starters[FORWARD_METHOD] = self._forwarded.start_forwarded
-        unlimited = ConsumerService(self.locator, self._limits)  # the relaying node enforces the quotas
-        services.relayed.extend((unlimited.handler(), self.subscriptions.peer_handler()))
+        # Writes and reads are forwarded to the leader. Small writes come by the stream that all calls share.
+        forward_service = LeaderForwardService(self._forwarded_batches, self.reads)
+        forward_pb2_grpc.add_ForwardServiceServicer_to_server(forward_service, services.peer)
+        services.multiplexed_callbacks[FORWARD_METHOD] = self._forwarded_batches.start_forwarded
+        # A node that has changed the metadata waits until the others have applied the change.
+        applied_service = AppliedMetadataVersionService(self._view, self.locator.leads)
+        applied_pb2_grpc.add_AppliedServiceServicer_to_server(applied_service, services.peer)
+        # The node that has a Subscribe stream reads for it, and enforces the client's quotas itself.
+        without_quotas = ConsumerService(self.locator, self._limits)
+        services.for_remote_subscriptions.extend((without_quotas.handler(), self.subscriptions.peer_handler()))
 
     def counts(self) -> Iterable[Count]:
         """See Subsystem."""
@@ -101,4 +124,4 @@ class RecordSubsystem(Subsystem):
 
     async def close(self) -> None:
         """See Subsystem."""
-        await close_all(self._forwarded.close, self.publisher.close, self.locator.late_schemas.close)
+        await close_all(self._forwarded_batches.close, self.publisher.close, self.locator.late_schemas.close)

@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 
-from penstock.node.cluster.multiplexer import MultiplexedHandler, MultiplexedStarter
+from penstock.node.cluster.multiplexer import CallbackHandler, MultiplexedHandler
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.coordinators.internal_log.local_coordinators import LocalCoordinators
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -32,16 +32,20 @@ class ServiceRegistry:
     """The places to which a subsystem adds its gRPC services."""
 
     client: grpc.aio.Server
+    """The server for clients."""
     peer: grpc.aio.Server
     """The server for other nodes."""
     reader: MetadataReader
     """Gives services the metadata, at least as new as their caller asks."""
     multiplexed: dict[str, MultiplexedHandler] = field(default_factory=dict)
     """The calls of other nodes that share one stream, by method."""
-    starters: dict[str, MultiplexedStarter] = field(default_factory=dict)
-    """The same, for handlers that need no task."""
-    relayed: list[grpc.GenericRpcHandler] = field(default_factory=list)
-    """The services to which other nodes relay their subscribers' calls."""
+    multiplexed_callbacks: dict[str, CallbackHandler] = field(default_factory=dict)
+    """The same, for handlers that answer through a callback, and so need no task for each call."""
+    for_remote_subscriptions: list[grpc.GenericRpcHandler] = field(default_factory=list)
+    """Public services that the server for other nodes offers too, without ACLs.
+
+    A node runs a consumer for each Subscribe stream, which calls them at other nodes (subscriptions/relayed.py).
+    """
 
 
 class Subsystem:
