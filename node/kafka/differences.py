@@ -359,7 +359,7 @@ OF_TRANSACTIONS = (
     Difference(
         name="batch-after-abort",
         kind=Kind.RETRY,
-        files=("node/kafka/records/sequences.py", "node/kafka/producer_progress.py"),
+        files=("node/kafka/records/sequences.py", "node/kafka/late_requests.py"),
         here="After an abort, the first batch of a producer without KIP-890 is refused once on each connection and "
         "partition. It is taken at once if its connection has carried the abort, and the acknowledgement of the batch "
         "before.",
@@ -387,7 +387,7 @@ OF_TRANSACTIONS = (
     Difference(
         name="late-end",
         kind=Kind.RETRY,
-        files=("node/kafka/transactions.py", "node/kafka/producer_progress.py"),
+        files=("node/kafka/transactions.py", "node/kafka/late_requests.py"),
         here="An EndTxn without KIP-890 is refused once on a connection that is older than the coordinator or than "
         "the producer's latest, unless the connection shows that it belongs to the present transaction.",
         kafka="It ends whatever transaction is open.",
@@ -400,7 +400,7 @@ OF_TRANSACTIONS = (
     Difference(
         name="end-of-kafkajs-is-held",
         kind=Kind.TRUSTED,
-        files=("node/kafka/transactions.py",),
+        files=("node/kafka/late_requests.py",),
         here="An EndTxn of version 1 from a client that has not named itself counts as KafkaJS's. Where a new "
         "coordinator would refuse it, it is held for a second, and taken if its connection is still open.",
         kafka="It takes the request at once.",

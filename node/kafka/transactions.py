@@ -4,24 +4,21 @@ Clients with KIP-890 get a new epoch at the end of each transaction, as gRPC cli
 epoch, and add partitions and groups to the transaction before they write to them. In Penstock the leaders register
 those themselves, so AddPartitionsToTxn and AddOffsetsToTxn only check that the transaction may go on.
 
-A request is *late* if it was stuck in a connection that its client has given up. The *fence* of late_requests.py
-remembers each caller's newest connection (`hear`), and refuses once a request that may be late (`check`). Most
-requests need no such check, because their connection shows that they are not late (producer_progress.py).
+A request that was stuck in a connection may arrive after its client has gone on. `late_requests` guards against that.
 Rule numbers refer to docs/internals/replication-rules.md.
 """
 
-import asyncio
 import logging
 import secrets
 from collections.abc import Mapping, Set
 from functools import partial
 
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
-from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
 from penstock.node.coordinators.transaction.messages import timeout_problem
 from penstock.node.coordinators.transaction.states import InitProducerEvent
 from penstock.node.coordinators.transaction.transitions import fenced
 from penstock.node.guard.access.call_rules import GROUP, TOPIC, TRANSACTIONAL_ID
+from penstock.node.kafka import late_requests
 from penstock.node.kafka.api import HandlerDependencies, KafkaApi, RequestContext, StateKey
 from penstock.node.kafka.errors import ErrorCode, code_of, expected, group_code, member_code
 from penstock.node.kafka.groups.assigned_offsets import leave_out_others
@@ -34,7 +31,6 @@ from penstock.node.kafka.groups.members import (
 )
 from penstock.node.kafka.groups.unowned_offsets import errors_of, without_repeats
 from penstock.node.kafka.kafka_streams import fence_streams
-from penstock.node.kafka.late_requests import CoordinatorCall, call_at, late_request_fence
 from penstock.node.kafka.messages.add_offsets_to_txn import (
     ADD_OFFSETS_TO_TXN_REQUEST,
     ADD_OFFSETS_TO_TXN_RESPONSE,
@@ -69,7 +65,6 @@ from penstock.node.kafka.messages.txn_offset_commit import (
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
-from penstock.node.kafka.producer_progress import note_addition, note_end, progress_on
 from penstock.node.kafka.stuck_producers import offsets_added, transaction_ends
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionGroupParticipant, TransactionKey
 from penstock.node.process.log_output import RateLimitedLogger
@@ -82,10 +77,6 @@ from penstock.v1 import group_service_pb2 as pb
 _log = logging.getLogger(__name__)
 REPEATS_SINCE = 2
 """A TxnOffsetCommit below this version may be from KafkaJS, which retries it only after UNKNOWN_TOPIC_OR_PARTITION."""
-KAFKAJS_END_VERSION = 1
-"""The version of EndTxn that KafkaJS sends. It never retries that request, and does not name itself in ApiVersions."""
-CLOSE_ARRIVES_S = 1.0
-"""How long after a late request the end of its connection is expected, which its client has sent right behind it."""
 END_EPOCHS_RISE_SINCE = 5
 """From this version of EndTxn on, a producer has a new epoch for each transaction (KIP-890)."""
 LAST_ADDING = 3
@@ -169,15 +160,13 @@ async def _take_over(
         try:
             coordinator = coordinators.find(transactional_id)
             if present is None:
-                call = call_at(coordinator, transactional_id, context.connection)
-                may_begin = not coordinator.has(transactional_id)  # a late request cannot fence anybody then
-                late_request_fence(context.services).check(call, begin.timeout_ms, may_begin=may_begin)
+                late_requests.check_init(coordinator, transactional_id, begin.timeout_ms, context)
             producer = await coordinator.take_over(transactional_id, begin, present)
         except PenstockError as error:
             if error.reason is not Reason.TRANSACTIONAL_ID_TAKEN or not attempts_left:
                 raise
         else:
-            late_request_fence(context.services).hear(call_at(coordinator, producer, context.connection))
+            late_requests.note_init(coordinator, producer, context)
             return producer
     raise AssertionError("unreachable")
 
@@ -193,7 +182,7 @@ async def add_partitions(request: AddPartitionsToTxnRequest, context: RequestCon
     if context.permissions.permits(TRANSACTIONAL_ID, transactional_id) and any(codes.values()):
         codes = {key: code or ErrorCode.OPERATION_NOT_ATTEMPTED for key, code in codes.items()}
     else:
-        codes = dict.fromkeys(codes, await _check("AddPartitionsToTxn", transactional_id, producer, context))
+        codes = dict.fromkeys(codes, await _check_addition("AddPartitionsToTxn", transactional_id, producer, context))
     results = [
         AddPartitionsToTxnTopicResult(
             topic.name, [AddPartitionsToTxnPartitionResult(one, codes[topic.name, one]) for one in topic.partitions]
@@ -207,10 +196,13 @@ def _refusal(name: str, partition: int, context: RequestContext) -> int:
     """Return why nothing can be written to a partition, or NONE."""
     if not context.permissions.permits(TOPIC, name):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    return ErrorCode.NONE if _is_known(name, partition, context) else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def _is_known(name: str, partition: int, context: RequestContext) -> bool:
     image = context.services.image
-    info = image.topics.get(image.topic_ids.get(name, b""))
-    is_there = info is not None and 0 <= partition < len(info.partitions)
-    return ErrorCode.NONE if is_there else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    topic = image.topics.get(image.topic_ids.get(name, b""))
+    return topic is not None and 0 <= partition < len(topic.partitions)
 
 
 async def add_offsets(request: AddOffsetsToTxnRequest, context: RequestContext) -> AddOffsetsToTxnResponse:
@@ -220,7 +212,7 @@ async def add_offsets(request: AddOffsetsToTxnRequest, context: RequestContext) 
         GROUP, request.group_id
     ):
         return AddOffsetsToTxnResponse(0, ErrorCode.GROUP_AUTHORIZATION_FAILED)
-    code = await _check("AddOffsetsToTxn", request.transactional_id, producer, context)
+    code = await _check_addition("AddOffsetsToTxn", request.transactional_id, producer, context)
     if code == ErrorCode.NONE:
         services, group_id = context.services, request.group_id
         is_registered = partial(_is_registered, services, request.transactional_id, group_id)
@@ -237,28 +229,17 @@ def _is_registered(services: HandlerDependencies, transactional_id: str, group_i
     return coordinator.has_participant(transactional_id, TransactionGroupParticipant(group_id))
 
 
-async def _check(api: str, transactional_id: str, producer: TransactionKey, context: RequestContext) -> int:
+async def _check_addition(api: str, transactional_id: str, producer: TransactionKey, context: RequestContext) -> int:
+    """Return why the producer may not go on with its transaction, or NONE."""
     try:
         context.permissions.check(TRANSACTIONAL_ID, transactional_id)
         coordinator = context.services.transactions.coordinators.find(transactional_id)
         present = await coordinator.find_present(transactional_id, producer)
     except PenstockError as error:
         return transaction_code(api, fence_streams(error, context.client_id, epochs_rise=False), epochs_rise=False)
-    note_addition(context.connection, producer, present.transaction)
-    _note_connection(call_at(coordinator, producer, context.connection), context)
+    late_requests.note_addition(coordinator, producer, present.transaction, context)
     context.connection.transactional_id = transactional_id
     return ErrorCode.NONE
-
-
-def _note_connection(call: CoordinatorCall, context: RequestContext) -> None:
-    """Record the connection of a request that does no harm, for the detection of late requests.
-
-    A request on a connection that is older than the coordinator's leadership may itself be late. So it does not make an
-    unknown producer known.
-    """
-    fence = late_request_fence(context.services)
-    if call.is_new or fence.knows(call):
-        fence.hear(call)
 
 
 async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse:
@@ -270,7 +251,7 @@ async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse
         context.permissions.check(TRANSACTIONAL_ID, request.transactional_id)
         coordinator = context.services.transactions.coordinators.find(request.transactional_id)
         if not epochs_rise:
-            await _check_end(request, producer, coordinator, context)
+            await late_requests.check_end(coordinator, request, context)
         ended = await coordinator.finish(
             request.transactional_id, producer, committed=request.committed, is_kept=not epochs_rise
         )
@@ -279,30 +260,8 @@ async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse
     context.connection.transactional_id = request.transactional_id
     if epochs_rise:
         return EndTxnResponse(0, ErrorCode.NONE, *ended.following)
-    note_end(context.connection, producer, ended.following)
+    late_requests.note_end(producer, ended.following, context)
     return EndTxnResponse()
-
-
-async def _check_end(
-    request: EndTxnRequest, producer: TransactionKey, coordinator: TransactionCoordinator, context: RequestContext
-) -> None:
-    """Raise COORDINATOR_LOADING if the request may be the late end of an earlier transaction (rule 45).
-
-    Only a client that retries EndTxn can leave a late one behind. KafkaJS does not, and a refusal would end it. Its
-    requests look like those of some old clients that do. So such a request is held instead of refused: if it is late,
-    its connection ends meanwhile, which cancels it.
-    """
-    connection, fence = context.connection, late_request_fence(context.services)
-    call = call_at(coordinator, producer, connection)
-    present = coordinator.transaction_of(request.transactional_id, producer)
-    if present is not None and progress_on(connection, producer).may_end(present, committed=request.committed):
-        _note_connection(call, context)
-        return
-    may_be_kafkajs = context.version == KAFKAJS_END_VERSION and not connection.software
-    is_held = may_be_kafkajs and not (call.is_new or fence.knows(call) or fence.was_ever_overtaken(call))
-    if is_held:
-        await asyncio.sleep(CLOSE_ARRIVES_S)
-    fence.check(call, request.committed, may_begin=is_held)
 
 
 def _end_code(request: EndTxnRequest, error: PenstockError, context: RequestContext) -> ErrorCode:
@@ -370,27 +329,19 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestCon
     return _offsets_response(request, staged_codes | denied)
 
 
-def _is_known(name: str, partition: int, context: RequestContext) -> bool:
-    image = context.services.image
-    topic = image.topics.get(image.topic_ids.get(name, b""))
-    return topic is not None and 0 <= partition < len(topic.partitions)
-
-
 async def _staging(
     request: TxnOffsetCommitRequest, existing: set[tuple[str, int]], context: RequestContext
 ) -> pb.StageOffsetsRequest:
     """Return the request for the group's coordinator, in the producer's present transaction."""
-    services, present = (
-        context.services,
-        CurrentTransaction(TransactionKey(request.producer_id, request.producer_epoch)),
-    )
+    services = context.services
+    present = CurrentTransaction(TransactionKey(request.producer_id, request.producer_epoch))
     if context.version < OFFSETS_EPOCHS_RISE_SINCE:
         present = await services.transactions.find_present(request.transactional_id, present.transaction)
     transaction = present.transaction
     await services.locator.owners.check_transaction(context.permissions.caller, transaction.producer_id)
     check_instance(context, request.group_id, request.member_id, request.group_instance_id, request.generation_id)
     partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in existing}
-    _check_in_turn(request, present, partitions, context)
+    late_requests.check_offsets(coordinator_at(context, request.group_id), request, present, partitions, context)
     member_id = request.member_id
     generation = generation_at(context, request.group_id, member_id, request.generation_id)
     if not member_id:
@@ -413,33 +364,6 @@ async def _staging(
                     metadata=one.committed_metadata or "",
                 )
     return staging
-
-
-def _check_in_turn(
-    request: TxnOffsetCommitRequest,
-    present: CurrentTransaction,
-    partitions: Set[GroupPartition],
-    context: RequestContext,
-) -> None:
-    """Raise COORDINATOR_LOADING if the offsets may be older than others, or those of an aborted transaction (rule 45).
-
-    A producer commits only after its TxnOffsetCommit is answered. So if an earlier request is stuck in a connection,
-    this node has already seen the producer on a newer one. That does not hold after an abort, or if another node has
-    coordinated the group meanwhile. Then only the connection can show that the offsets are of the present transaction.
-    """
-    client_key, coordinator = (
-        TransactionKey(request.producer_id, request.producer_epoch),
-        coordinator_at(context, request.group_id),
-    )
-    # When any of these changes, as after an abort or a move of the coordinator, the fence forgets the producer.
-    term = coordinator.leader_epoch, client_key, present.transaction.producer_id, present.committed_since
-    call = CoordinatorCall(("TxnOffsetCommit", request.group_id, client_key.producer_id), term, context.connection.id)
-    offsets = frozenset(
-        (topic.name, one.partition_index, one.committed_offset) for topic in request.topics for one in topic.partitions
-    )
-    has_staged = coordinator.membership.serving_core(request.group_id).is_in_flight(partitions)
-    is_first = present.transaction == progress_on(context.connection, client_key).begun and not has_staged
-    late_request_fence(context.services).check(call, (present.transaction, hash(offsets)), may_begin=is_first)
 
 
 def _owner(partitions: Set[GroupPartition], core: ConsumerGroupCore) -> tuple[str, int]:

@@ -22,6 +22,7 @@ from penstock.node.kafka.api import DisconnectError, HandlerDependencies, KafkaA
 from penstock.node.kafka.append_lists import CROWD, MAX_BATCH_BYTES, Key, Target
 from penstock.node.kafka.errors import ErrorCode, expected
 from penstock.node.kafka.kafka_streams import fence_streams
+from penstock.node.kafka.late_requests import progress_on
 from penstock.node.kafka.messages.produce import (
     PRODUCE_REQUEST,
     PRODUCE_RESPONSE,
@@ -33,7 +34,6 @@ from penstock.node.kafka.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
-from penstock.node.kafka.producer_progress import progress_on
 from penstock.node.kafka.records.sampling import BatchSampler
 from penstock.node.kafka.records.sequences import (
     BatchArrival,

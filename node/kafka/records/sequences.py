@@ -153,7 +153,7 @@ def refused_batches(services: HandlerDependencies) -> RefusedBatchTracker:
 # that. The log says whether this batch is really the next one, and not a late one of a former transaction: it knows how
 # the last transaction has ended, and with which sequence. The log may not know all batches of an aborted transaction,
 # so a batch that may be a late one of those is accepted only when it is retried (rule 45). It need not be retried if
-# its connection has carried the abort: see producer_progress.py.
+# its connection has carried the abort: see late_requests.py.
 
 REMEMBERED_PRODUCERS = 100_000
 """How many of the most recently used producers are remembered."""

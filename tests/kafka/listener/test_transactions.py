@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from penstock.node.kafka import transactions
+from penstock.node.kafka import late_requests, transactions
 from penstock.node.kafka.api import ConnectionState, HandlerState, RequestContext
 from penstock.node.kafka.authorization import open_permissions
 from penstock.node.kafka.errors import ErrorCode
@@ -191,7 +191,7 @@ async def test_rule_45_what_a_connection_has_carried_vouches_for_one_transaction
 
 @pytest.mark.parametrize("committed", [False, True])
 async def test_an_end_of_kafkajs_is_not_refused_after_a_move(committed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transactions, "CLOSE_ARRIVES_S", 0)
+    monkeypatch.setattr(late_requests, "CLOSE_ARRIVES_S", 0)
     clients, kept = await _in_second_transaction(1)
     assert await clients.end(kept, 2, committed=committed, version=1) == ErrorCode.NONE
     assert clients.ends == [(P0, committed)]
@@ -210,7 +210,7 @@ async def test_rule_45_an_end_that_is_held_has_no_effect_if_its_connection_close
 async def test_rule_45_an_end_that_is_held_is_refused_if_its_producer_goes_on_by_a_newer_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(transactions, "CLOSE_ARRIVES_S", 0)
+    monkeypatch.setattr(late_requests, "CLOSE_ARRIVES_S", 0)
     clients, kept = await _in_second_transaction(1)
     codes = await asyncio.gather(clients.end(kept, 2, committed=True, version=1), clients.add(kept, NEW))
     assert (codes, clients.ends) == ([AGAIN, ErrorCode.NONE], [])

@@ -41,9 +41,8 @@ from penstock.node.coordinators.transaction.transitions import (
     TransactionWaitReason,
     fenced,
 )
-from penstock.node.kafka import transactions
-from penstock.node.kafka.late_requests import LateRequestFence
-from penstock.node.kafka.producer_progress import ProducerProgress
+from penstock.node.kafka import late_requests
+from penstock.node.kafka.late_requests import LateRequestFence, ProducerProgress
 from penstock.node.kafka.records.sequences import BatchArrival, RefusedBatchTracker, TransactionEpochStamper
 from penstock.node.partitions import producer_state
 from penstock.node.partitions.participant import PartitionTransactionManager
@@ -61,7 +60,7 @@ _mutant = partial(Mutant, worlds=failures(run), budget=800)
 
 _is_of_present_instance, _check_offsets = (
     TransactionStateTransitions.is_of_present_instance,
-    transactions._check_in_turn,
+    late_requests.check_offsets,
 )
 _advance, _init, _ask, _finish = (
     TransactionCoordinatorCore._advance,
@@ -232,8 +231,9 @@ def _knows_no_takeover(self: TransactionStateTransitions, state: TransactionMeta
     return _is_of_present_instance(self, state._replace(taken=False), named)
 
 
-def _hears_of_no_abort(request: Any, present: CurrentTransaction, *arguments: Any) -> None:
-    _check_offsets(request, CurrentTransaction(TransactionKey(request.producer_id, request.producer_epoch)), *arguments)
+def _hears_of_no_abort(coordinator: Any, request: Any, present: CurrentTransaction, *arguments: Any) -> None:
+    first = CurrentTransaction(TransactionKey(request.producer_id, request.producer_epoch))
+    _check_offsets(coordinator, request, first, *arguments)
 
 
 def _goes_unnoticed(
@@ -445,7 +445,7 @@ MUTANTS = [
         "45 late offsets of aborted transactions",
         "45",
         "offsets that were stuck since before an abort are committed with the next transaction",
-        ((transactions, "_check_in_turn", _hears_of_no_abort),),
+        ((late_requests, "check_offsets", _hears_of_no_abort),),
         first_seed=139,
     ),
     _mutant(
