@@ -145,9 +145,9 @@ class MemoryGroup:
 
     def _own_producers(self, row: Row) -> dict[int, ProducerState]:
         """The log's producers, to be changed by this group."""
-        known = self._producers.get(row.data)
+        known = self._producers.get(row.data_id)
         if known is None:
-            known = self._producers[row.data] = dict(row.producers)
+            known = self._producers[row.data_id] = dict(row.producers)
         return known
 
     def _new_id(self) -> int:
@@ -194,7 +194,7 @@ class MemoryGroup:
         return Row(
             row.key,
             row.local,
-            row.data,
+            row.data_id,
             LogState(
                 start, end, high_watermark, last_epoch, acted, size, first_offset, record_count, cleaned, tombstones
             ),
@@ -257,7 +257,7 @@ class MemoryGroup:
 
     def _undo(self, row: Row, stop: int, end: int) -> None:
         """Put back what the batches from place `stop` on replaced (rule 13)."""
-        known = self._producers[row.data] = row.undone(self._own_producers(row), stop)
+        known = self._producers[row.data_id] = row.undone(self._own_producers(row), stop)
         if end < row.state.high_watermark:
             for producer_id, state in list(known.items()):
                 if state.batches and state.batches[-1].last_offset >= end:
@@ -324,7 +324,9 @@ class MemoryGroup:
             check_content(_seen(row), step)
             found = _replaced_by(step, row)
             check_replaced(step, tuple((b.base_offset, google_crc32c.value(b.payload)) for b in found))
-            new = [layout.unpack_batch(layout.offset_key(row.data, base), memoryview(raw)) for base, raw in step.rows]
+            new = [
+                layout.unpack_batch(layout.offset_key(row.data_id, base), memoryview(raw)) for base, raw in step.rows
+            ]
             check_tiling(step, [_place(batch) for batch in found], [_place(batch) for batch in new])
         for step in write.steps:
             self._rewrite(step)
@@ -336,7 +338,7 @@ class MemoryGroup:
         gone = {batch.base_offset for batch in found}
         new, marks = [], {base: since for base, since in row.marks.items() if base not in gone}
         for base, packed in write.rows:
-            key = layout.offset_key(row.data, base)
+            key = layout.offset_key(row.data_id, base)
             new.append(layout.unpack_batch(key, memoryview(packed)))
             marks[base] = layout.unpack_head(key, memoryview(packed)).tombstones_since_ms
         markers = {batch.base_offset for batch in new if batch.header.control}
@@ -496,7 +498,7 @@ def _place(batch: LogBatch) -> tuple[int, int, int]:
 
 def _seen(row: Row) -> LogRow:
     """The row as the real store has it, as far as a compaction is compared with it."""
-    return LogRow(row.key, row.data, row.state, 0, row.rewritten_end, row.cuts)
+    return LogRow(row.key, row.data_id, row.state, 0, row.rewritten_end, row.cuts)
 
 
 def _size(batches: Sequence[LogBatch]) -> int:

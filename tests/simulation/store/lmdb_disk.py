@@ -180,7 +180,7 @@ class LmdbDisk(Disk[LmdbCopy | None]):
 def _row(store: Store, log: Log) -> Row:
     """All that the store holds of a log, but for what undoes its batches and what is below its start."""
     state, found = log.state, store.row(log.local)
-    data = 0 if found is None else found.data
+    data = 0 if found is None else found.data_id
     batches = log.read(state.log_start_offset, state.log_end_offset, 2**62)
     with store.snapshots.of(log.local) as snapshot:
         known = dict(scan_producers(snapshot.rows, data)) | (snapshot.memtable.producers if snapshot.memtable else {})

@@ -50,7 +50,7 @@ class Row(NamedTuple):
 
     key: PartitionKey
     local: int
-    data: int  # changes when the log is reset
+    data_id: int  # changes when the log is reset
     state: LogState
     batches: list[LogBatch]
     undo: list[Undo | None]  # of each batch; None: it is of no producer
@@ -275,7 +275,7 @@ class MemoryLog(Log):
             undo = pack_marker_undo(*undone[1:]) if header.control and undone is not None else b""
             found.append(StoredBatchRow(batch, 0, row.marks.get(batch.base_offset, NO_TIME), remembered, aborted, undo))
             max_bytes -= len(batch.payload)
-        return LogChunk((row.data, row.cuts), row.state, found)
+        return LogChunk((row.data_id, row.cuts), row.state, found)
 
     def stable_offset(self) -> int:
         """See Log."""
