@@ -1,12 +1,9 @@
-"""A Penstock source whose leaders change, which is replaced by a namesake, or which refuses its user."""
-
-import asyncio
-import signal
+"""A Penstock source which is replaced by a namesake, or which refuses its user."""
 
 import grpc
 import pytest
 
-from penstock.client import Acl, Admin, TopicPartition
+from penstock.client import Acl, Admin
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.network import callee
@@ -19,54 +16,10 @@ from penstock.node.process.clock import wall_ms
 from tests.access.callers import Caller
 from tests.access.clients import as_user
 from tests.cluster.conftest import CALM
-from tests.mirror.reading import MIB, PATIENCE_S, answer, at, inspected, opened, read_to, values_of, write
+from tests.mirror.reading import MIB, at, opened
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
-
-UNCLEAN = {"unclean_leader_election": True, "min_insync_replicas": 1}
-
-
-async def until_partition(admin, name, condition):
-    async with asyncio.timeout(2 * PATIENCE_S):
-        while not condition((await admin.describe_topic(name)).partitions[0]):  # noqa: ASYNC110 - it asks a node
-            await asyncio.sleep(0.05)
-
-
-async def test_rule_61_an_unclean_election_is_noticed_and_a_clean_one_is_followed(start_cluster):
-    """Node 2 leads and freezes. Node 3 has the first half of `cut`, and nothing of `emptied`."""
-    cluster = await asyncio.to_thread(start_cluster, 3, preferred_leader_delay_ms=3_600_000)
-    at_1 = cluster.plan.nodes[0].client
-    async with opened(at_1) as (admin, source), opened(at_1) as (_, sleeper):
-        topics = {
-            name: await admin.create_topic(name, assignments=[[2, 3]], config=UNCLEAN) for name in ("cut", "emptied")
-        }
-        topics["clean"] = await admin.create_topic("clean", assignments=[[2, 1]], config={"min_insync_replicas": 1})
-        await write(at_1, "cut", [b"old"] * 2)
-        await asyncio.to_thread(cluster.kill, 3)
-        positions = {}
-        for name, topic in topics.items():
-            await write(at_1, name, [b"old"] * 2)
-            _, positions[name] = await read_to(source, at(topic), 4 if name == "cut" else 2)
-        await read_to(sleeper, at(topics["emptied"]), 2)
-        assert await sleeper.fetch(2, [], MIB, 0) == []  # paused: its stream hears of nothing that follows
-        await until_partition(admin, "clean", lambda partition: len(partition.isr) == 2)
-
-        cluster.signal(2, signal.SIGSTOP)
-        await asyncio.to_thread(cluster.start, [3])
-        for name in topics:
-            await until_partition(admin, name, lambda partition: partition.leader in {1, 3})
-            await write(at_1, name, [b"new"] * 5)
-        assert values_of((await read_to(source, positions["clean"], 7))[0]) == [(at, b"new") for at in range(2, 7)]
-        for name in ("cut", "emptied"):
-            for ask in (inspected, answer):
-                assert (await ask(source, positions[name])).fault.kind is SourceFaultKind.DIVERGED
-
-        cluster.signal(2, signal.SIGCONT)
-        await until_partition(admin, "emptied", lambda partition: 2 in partition.isr)
-        await admin.elect_preferred_leaders([TopicPartition("emptied", 0)])
-        await until_partition(admin, "emptied", lambda partition: partition.leader == 2)
-        assert (await answer(sleeper, positions["emptied"])).fault.kind is SourceFaultKind.DIVERGED
 
 
 async def test_a_namesake_at_the_same_address_is_not_followed(tmp_path, monkeypatch):

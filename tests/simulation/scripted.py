@@ -35,6 +35,7 @@ from tests.simulation.cluster.world import World
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.rpc import SimChannel
 from tests.simulation.outcomes.world import OutcomePlatform
+from tests.simulation.store.memory import MemoryRoom
 
 HOST = "test"
 """The host of the test and its clients."""
@@ -44,6 +45,8 @@ PATIENCE_S = 3_600
 """The virtual time after which a test counts as hanging."""
 IDS_PER_CLUSTER = 10
 """Hosts are named by the ids of their nodes, so the second cluster of a test begins with node 11."""
+FREE_BYTES = 1 << 40
+"""What a node says about its store. The dry run of a mirror asks whether its copies would fit."""
 LOG_TAIL_LINES = 40
 NODE_LOGGERS = ("penstock.node", "penstock.raft", "penstock.storage")
 
@@ -248,6 +251,7 @@ class SimulatedCluster:
             (grpc.aio, "insecure_channel", self._channel),
             (asyncio, "run", self.run),
             (logging.Logger, "handle", handle_apart),
+            (MemoryRoom, "free_bytes", FREE_BYTES),
             # The files of a backup get the virtual time instead of a sync, and no read has a thread of its own.
             (_system, "sync_file", lambda descriptor: os.utime(descriptor, (self.time(), self.time()))),
             (FolderObjectStore, "read_range", lambda *given, **_: read_range(*given, retries=True)),

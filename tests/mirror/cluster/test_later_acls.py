@@ -10,11 +10,10 @@ from penstock.mirror.kafka import open_kafka_source
 from penstock.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.mirror.topics import TopicSelection
 from penstock.testing import LocalBroker
-from tests.mirror.cluster import test_mirror_jobs
+from tests.mirror.sites import opened_sites
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
-sites = test_mirror_jobs.sites
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +21,12 @@ def clusters():
     """Their addresses serve Kafka's protocol too."""
     with LocalBroker(start_timeout=120) as source, LocalBroker(start_timeout=120) as target:
         yield source, target
+
+
+@pytest.fixture
+async def sites(clusters, kind, short_intervals):
+    async with opened_sites(*clusters, f"from-{kind}") as opened:
+        yield opened
 
 
 @contextlib.asynccontextmanager

@@ -1,4 +1,4 @@
-"""Schemas and ACLs between real clusters of one node, by gRPC and by the REST port."""
+"""Schemas between real clusters of one node, by gRPC and by the REST port."""
 
 import asyncio
 from contextlib import ExitStack
@@ -9,17 +9,12 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.schema_registry.error import SchemaRegistryError
 from confluent_kafka.serialization import MessageField, SerializationContext
 
-from penstock.cli import run
-from penstock.client.admin.access import Acl
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from penstock.mirror.acls import copy_acls
 from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings, release_schemas
 from penstock.protocol.errors import PenstockError
-from penstock.v1 import schema_service_pb2 as pb
 from tests.cluster.conftest import CALM
-from tests.mirror.schemas.registries import Registry, fixed
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -93,39 +88,3 @@ async def test_programs_move_with_their_schemas(clusters, by):
         await copier.copy()
         assert (await target.get_schema(late.id)).subject == "late"
         await by_rest.close()
-
-
-async def test_acls_decide_the_same_under_the_new_names(clusters):
-    class Source:
-        async def acls(self):
-            return await source.list_acls(), []
-
-        async def requires_login(self):
-            return False
-
-    old, new = clusters
-    async with MirrorAdmin(old.bootstrap) as source, MirrorAdmin(new.bootstrap) as target:
-        await source.add_acls(
-            [Acl("User:ann", "read", "topic", "*"), Acl("User:ann", "read", "topic", "pay", denies=True)]
-        )
-        names = {"orders": "eu.orders", "pay": "eu.pay"}
-        assert (await copy_acls(Source(), target, names, validate_only=True)).added == 2
-        assert await target.list_acls() == []
-        first, again = [await copy_acls(Source(), target, names, validate_only=False) for _ in range(2)]
-        assert (first.added, first.present, again.added, again.present) == (2, 0, 0, 2)
-        assert "do not exist here: 'User:ann'" in first.notes[-2]
-        checks = [await target.check_access("read", "topic", name, user="ann") for name in (*names.values(), "own")]
-        assert [check.decided_by and not check.decided_by.denies for check in checks] == [True, False, None]
-
-
-async def test_a_dry_run_names_the_subject_that_a_second_registry_would_replace(clusters, capsys, monkeypatch):
-    old, new = clusters
-    first = Registry()
-    await first.import_schemas(pb.ImportSchemasRequest(last_id=100))
-    await first.register("orders-value", fixed(1))
-    async with MirrorAdmin(new.bootstrap) as target:
-        await PenstockSchemaCopier(first, target).copy()
-    write(old, ORDER)
-    monkeypatch.setenv("PENSTOCK_BOOTSTRAP", new.bootstrap)
-    assert await asyncio.to_thread(run, ["mirror", "run", "--from", old.bootstrap, "--dry-run"]) == 1
-    assert "another registry" in " ".join("".join(capsys.readouterr()).split())

@@ -323,6 +323,9 @@ def _summaries(row: Row, start: int, end: int) -> Iterator[BatchSummary]:
 class MemoryRoom(DiskSpaceGuard):
     """Full when a world says so, never nearly."""
 
+    free_bytes = 0
+    """What it reports as its capacity, and as the free space of its disk."""
+
     def __init__(self, is_full: Callable[[], bool]) -> None:
         self._is_full = is_full
         self.is_reserve_left: Callable[[], bool] = lambda: False
@@ -348,7 +351,7 @@ class MemoryRoom(DiskSpaceGuard):
     @property
     def stats(self) -> DiskSpaceStats:
         """Nothing here takes room."""
-        return DiskSpaceStats(0, 0, 0, 0)
+        return DiskSpaceStats(0, self.free_bytes, 0, self.free_bytes)
 
 
 class MemoryStore(Store):

@@ -1,4 +1,4 @@
-"""Queues follow a mirror between two real clusters."""
+"""Queues follow a mirror between two simulated clusters."""
 
 import contextlib
 from dataclasses import replace
@@ -12,25 +12,20 @@ from penstock.mirror.target import MirrorTarget
 from penstock.v1.mirror_service_pb2 import MIRROR_STATUS_FOLLOWING
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, RawQueue, seconds
-from tests.mirror.cluster import test_mirror_jobs
+from tests.mirror.sites import simulated_sites
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
-clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
 HOUR = seconds(3600)
 
 
-@pytest.fixture
-async def queues(sites):
-    """The queue that has the topic's name, at the source and here."""
-    async with contextlib.AsyncExitStack() as stack:
-        found = []
-        for address in (sites.there, sites.here):
-            channel = await stack.enter_async_context(grpc.aio.insecure_channel(address))
-            found.append(RawQueue(None, {1: QueueServiceStub(channel)}))
-            found[-1].name = found[-1].topic = sites.name
-        yield found
+def queues_of(sites):
+    """Return the queue that has the topic's name, at the source and here."""
+    found = [RawQueue(None, {1: QueueServiceStub(grpc.aio.insecure_channel(at))}) for at in (sites.there, sites.here)]
+    for queue in found:
+        queue.name = queue.topic = sites.name
+    return found
 
 
 async def has_progress(queue, cursor, *jobs):
@@ -56,8 +51,9 @@ async def offsets(queue, count):
     return sorted(job.offset for job in [*await queue.take_exactly(count, lease=HOUR), *await queue.take()])
 
 
-async def test_a_planned_switch_gives_only_the_unfinished_jobs(sites, queues):
-    there, here = queues
+@simulated_sites
+async def test_a_planned_switch_gives_only_the_unfinished_jobs(sites):
+    there, here = queues_of(sites)
     letters = f"{sites.name}-dead"
     await sites.admin.create_topic(letters, 1)
     settings = await sites.admin.create_queue(sites.name, [sites.name], dead_letter_topic=letters, start="latest")
@@ -80,8 +76,9 @@ async def test_a_planned_switch_gives_only_the_unfinished_jobs(sites, queues):
     assert await offsets(here, 1) == [2]
 
 
-async def test_rule_80_progress_waits_for_the_outputs_of_jobs_and_falls_at_once(sites, queues):
-    there, here = queues
+@simulated_sites
+async def test_rule_80_progress_waits_for_the_outputs_of_jobs_and_falls_at_once(sites):
+    there, here = queues_of(sites)
     await sites.admin.create_queue(sites.name, [sites.name], start="latest")
     await sites.write(10)
     await sites.admin.reset_queue(sites.name, 8)
@@ -100,7 +97,8 @@ async def test_rule_80_progress_waits_for_the_outputs_of_jobs_and_falls_at_once(
     assert await offsets(here, 1) == [10]
 
 
-async def test_settings_and_deletions_follow_for_the_chosen_queues(sites, queues):
+@simulated_sites
+async def test_settings_and_deletions_follow_for_the_chosen_queues(sites):
     await sites.admin.create_queue(f"not-{sites.name}", [sites.name])
     async with sites.mirror(groups=[sites.name]):
         await has_settings(sites, await sites.admin.create_queue(sites.name, [sites.name], ordered=True))
@@ -113,8 +111,9 @@ async def test_settings_and_deletions_follow_for_the_chosen_queues(sites, queues
     assert f"not-{sites.name}" not in [one.name for one in await sites.target.list_queues()]
 
 
-async def test_on_the_way_back_an_old_queue_takes_the_progress_unless_it_has_given_jobs_of_the_copy(sites, queues):
-    there, here = queues
+@simulated_sites
+async def test_on_the_way_back_an_old_queue_takes_the_progress_unless_it_has_given_jobs_of_the_copy(sites):
+    there, here = queues_of(sites)
     await sites.target.create_topic(sites.name, 1)
     await sites.target.create_queue(sites.name, [sites.name], max_deliveries=2)
     await sites.target.create_queue(f"{sites.name}-old", [sites.name])
@@ -135,6 +134,7 @@ async def test_on_the_way_back_an_old_queue_takes_the_progress_unless_it_has_giv
     assert await offsets(here, 2) == [3, 4]
 
 
+@simulated_sites
 async def test_a_queue_of_the_same_name_that_reads_another_topic_keeps_its_settings(sites):
     await sites.admin.create_queue(sites.name, [sites.name], max_deliveries=3)
     await sites.target.create_topic(f"{sites.name}-own", 1)
@@ -145,6 +145,7 @@ async def test_a_queue_of_the_same_name_that_reads_another_topic_keeps_its_setti
     await has_settings(sites, settings)
 
 
+@simulated_sites
 async def test_a_queue_of_the_same_name_that_reads_another_copy_keeps_its_settings(sites):
     other = f"{sites.name}-other"
     await sites.admin.create_topic(other, 1)
@@ -155,10 +156,11 @@ async def test_a_queue_of_the_same_name_that_reads_another_copy_keeps_its_settin
     await has_settings(sites, settings)
 
 
-async def test_a_promotion_copies_open_jobs_beyond_the_first_page(sites, queues, monkeypatch):
+@simulated_sites
+async def test_a_promotion_copies_open_jobs_beyond_the_first_page(sites, monkeypatch):
     for module in ("mirror.queues", "backup.plans.queue_plan"):
         monkeypatch.setattr(f"penstock.{module}.PAGE_JOBS", 2)
-    there, here = queues
+    there, here = queues_of(sites)
     await sites.write(9)
     await there.settle((await there.take_exactly(8, lease=HOUR))[5:])
     async with sites.mirror():
@@ -168,6 +170,7 @@ async def test_a_promotion_copies_open_jobs_beyond_the_first_page(sites, queues,
     assert await offsets(here, 6) == [0, 1, 2, 3, 4, 8]
 
 
+@simulated_sites
 async def test_within_one_cluster_a_queue_does_not_follow_itself(sites):
     await sites.target.create_topic(sites.name, 1)
     await sites.target.create_queue(sites.name, [sites.name])
@@ -183,12 +186,14 @@ async def test_within_one_cluster_a_queue_does_not_follow_itself(sites):
     assert "does not follow within one cluster" in "".join((await one.preview(renames=renames)).notes)
 
 
-async def test_a_promotion_names_a_queue_that_has_workers_at_the_source(sites, queues):
+@simulated_sites
+async def test_a_promotion_names_a_queue_that_has_workers_at_the_source(sites):
+    there, _ = queues_of(sites)
     await sites.write(2)
-    await queues[0].take_exactly(1, lease=HOUR)
+    await there.take_exactly(1, lease=HOUR)
     async with sites.mirror():
         await sites.reaches(2)
-    await queues[0].take_exactly(1, lease=HOUR)
+    await there.take_exactly(1, lease=HOUR)
     assert f"queue '{sites.name}' has had workers at the source" in "".join((await sites.promote()).notes)
 
 
@@ -212,8 +217,9 @@ async def has_letters_of_the_source(admin, queue):
     return jobs
 
 
-async def test_a_switch_takes_a_new_letter_topic_along(sites, queues):
-    there, here = queues
+@simulated_sites
+async def test_a_switch_takes_a_new_letter_topic_along(sites):
+    there, here = queues_of(sites)
     here.topic = f"{sites.name}-here"
     async with sites.mirror(renames={sites.name: here.topic}):
         pass
@@ -224,9 +230,9 @@ async def test_a_switch_takes_a_new_letter_topic_along(sites, queues):
     await here.until(dead=3, dying=0)
 
 
-@pytest.mark.nightly  # it waits until the first site has forgotten its worker
-async def test_letters_outlast_a_lost_site_and_the_way_back(sites, queues):
-    there, here = queues
+@simulated_sites
+async def test_letters_outlast_a_lost_site_and_the_way_back(sites):
+    there, here = queues_of(sites)
     letters = f"{sites.name}.__dead__.{sites.name}"
     async with sites.mirror():
         await with_all_kinds_of_letters(sites, there)
@@ -252,8 +258,9 @@ async def test_letters_outlast_a_lost_site_and_the_way_back(sites, queues):
     await has_letters_of_the_source(sites.target, here)
 
 
-async def test_rule_80_a_retry_is_copied_only_with_the_outputs_of_its_jobs(sites, queues):
-    there, here = queues
+@simulated_sites
+async def test_rule_80_a_retry_is_copied_only_with_the_outputs_of_its_jobs(sites):
+    there, here = queues_of(sites)
     await sites.write(1)
     await there.settle(await there.take_exactly(1), GIVE_UP)
     await there.until(dead=1, dying=0)
@@ -270,8 +277,9 @@ async def test_rule_80_a_retry_is_copied_only_with_the_outputs_of_its_jobs(sites
     assert (await sites.target.retry_jobs(sites.name)).retried == 1
 
 
-async def test_a_queue_whose_letters_are_not_mirrored_is_left_out(sites, queues):
-    there, _ = queues
+@simulated_sites
+async def test_a_queue_whose_letters_are_not_mirrored_is_left_out(sites):
+    there, _ = queues_of(sites)
     await sites.write(1)
     await there.settle(await there.take_exactly(1), GIVE_UP)
     await there.until(dead=1, dying=0)
@@ -287,21 +295,22 @@ async def give_up_another(sites, there, dead):
     await there.until(dead=dead, dying=0)
 
 
-async def with_a_copied_letter(sites, queues):
+async def with_a_copied_letter(sites, there, here):
     """Return the name of its topic, whose first copy is complete."""
     letters = f"{sites.name}.__dead__.{sites.name}"
-    await give_up_another(sites, queues[0], 1)
+    await give_up_another(sites, there, 1)
     async with sites.mirror():
-        await has_progress(queues[1], 1)
+        await has_progress(here, 1)
         await replace(sites, name=letters).reaches(1)
         await replace(sites, name=letters).leaves_out("")
     return letters
 
 
 @pytest.mark.parametrize("is_mirrored", [True, False])
-async def test_letters_that_went_during_an_outage_are_skipped(sites, queues, is_mirrored):
-    there, here = queues
-    letters = await with_a_copied_letter(sites, queues)
+@simulated_sites
+async def test_letters_that_went_during_an_outage_are_skipped(sites, is_mirrored):
+    there, here = queues_of(sites)
+    letters = await with_a_copied_letter(sites, there, here)
     await give_up_another(sites, there, 2)
     await sites.admin.retry_jobs(sites.name)
     await there.settle(await there.take_exactly(2))
@@ -315,9 +324,10 @@ async def test_letters_that_went_during_an_outage_are_skipped(sites, queues, is_
     assert await offsets(here, 1) == [2]
 
 
-async def test_a_letter_topic_that_was_created_again_is_copied_anew(sites, queues):
-    there, here = queues
-    letters = await with_a_copied_letter(sites, queues)
+@simulated_sites
+async def test_a_letter_topic_that_was_created_again_is_copied_anew(sites):
+    there, here = queues_of(sites)
+    letters = await with_a_copied_letter(sites, there, here)
     await sites.admin.delete_topic(letters)
     await give_up_another(sites, there, 1)
     async with sites.mirror():
@@ -328,6 +338,7 @@ async def test_a_letter_topic_that_was_created_again_is_copied_anew(sites, queue
     assert await offsets(here, 1) == [1]
 
 
+@simulated_sites
 async def test_a_pause_follows_the_source_and_one_that_was_made_here_stays(sites):
     async def is_paused(*, expected):
         async def holds():

@@ -1,7 +1,4 @@
-"""Mirrors and restores between two real clusters carry the quotas of prefixes, and are not refused by them."""
-
-import asyncio
-import sys
+"""Mirrors and restores between two simulated clusters carry the quotas of prefixes, and are not refused by them."""
 
 import grpc
 import pytest
@@ -12,12 +9,12 @@ from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import PenstockError, TopicPartition
 from penstock.v1.group_service_pb2 import CommitOffsetsRequest
 from penstock.v1.group_service_pb2_grpc import GroupServiceStub
-from tests.mirror.cluster import test_mirror_jobs
+from tests.commands import Commands
+from tests.mirror.sites import simulated_sites
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
-clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
 NOTHING = dict.fromkeys(("stored_bytes", "partitions", "groups", "queues", "open_jobs"), 0)
 
 
@@ -51,6 +48,7 @@ async def check_others_are_refused(sites):
         await sites.target.create_queue(f"{sites.name}.more")
 
 
+@simulated_sites
 async def test_a_quota_follows_until_it_is_set_here(sites):
     await sites.admin.set_prefix_quota(sites.name, {"groups": 1, "queues": 2})
     assert (await sites.preview()).added["prefix_quotas"] == [sites.name]
@@ -73,6 +71,7 @@ async def test_a_quota_follows_until_it_is_set_here(sites):
     await has_limits(sites, {"groups": 4})
 
 
+@simulated_sites
 async def test_a_mirror_goes_beyond_a_quota(sites):
     async def has_open_jobs(count):
         async def holds():
@@ -96,13 +95,12 @@ async def test_a_mirror_goes_beyond_a_quota(sites):
 
 
 @pytest.mark.parametrize("run", ["first", "repeated"])
-async def test_a_restore_goes_beyond_a_quota(sites, tmp_path, run):
+@simulated_sites
+async def test_a_restore_goes_beyond_a_quota(sites, tmp_path, capsys, run):
     await sites.admin.create_topic(letters := f"{sites.name}.dead", 1)
     await fill(sites, dead_letter_topic=letters)
     place = BackupRepository(str(tmp_path))
-    command = [sys.executable, "-m", "penstock", "backup", "create", str(tmp_path), "--topics", sites.name]
-    process = await asyncio.create_subprocess_exec(*command, "--bootstrap-server", sites.there)
-    assert await process.wait() == 0
+    Commands(capsys, sites.there)("backup", "create", tmp_path, "--topics", sites.name)
     await sites.target.set_prefix_quota(sites.name, NOTHING)
     if run == "repeated":  # it was interrupted after it had created the dead-letter topic, which the backup lacks
         await sites.target.create_topic(letters, 1, config={"restoring": f"{(await place.find(None)).name} (empty)"})

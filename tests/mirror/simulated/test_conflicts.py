@@ -1,6 +1,5 @@
-"""Each conflict in the table of state, on real nodes: what a restore, a mirror, a promotion and their dry runs do."""
+"""Each conflict in the table of state: what a restore, a mirror, a promotion and their dry runs do."""
 
-import asyncio
 import json
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -15,11 +14,10 @@ from penstock.client import Acl, Consumer, NewRecord, Producer, TopicPartition
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.queues.queueing import RawQueue, seconds
 from tests.commands import Commands
-from tests.mirror.cluster import test_mirror_jobs
+from tests.mirror.sites import simulated_sites
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
-clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
 
 # ---- the cases. Each registers as many schemas on both sides, so the next ids stay the same.
 
@@ -131,6 +129,7 @@ async def contents(admin):
 
 
 @pytest.mark.parametrize("conflict", CASES, ids=lambda text: CASES[text].set_up.__name__)
+@simulated_sites
 async def test_a_conflict_is_refused(sites, conflict, capsys, tmp_path):
     kind, case, name = CONFLICTS[conflict], CASES[conflict], sites.name
     source = "--from", sites.there, *(() if kind in {SCHEMAS, RECORDS} else ("--no-schemas",))
@@ -139,17 +138,17 @@ async def test_a_conflict_is_refused(sites, conflict, capsys, tmp_path):
 
     async def refuses(words, *command):
         before = await contents(sites.target)
-        answer = (await asyncio.to_thread(Commands(capsys, sites.here).run, *command, "--format", "json", code=1)).json
+        answer = Commands(capsys, sites.here).run(*command, "--format", "json", code=1).json
         assert words in json.dumps(answer.get("error") or answer["obstacles"]), command
         assert await contents(sites.target) == before, command
 
     async with AsyncExitStack() as stack:
         await case.set_up(sites, stack)
-        await asyncio.to_thread(Commands(capsys, sites.there), "backup", "create", tmp_path, "--topics", name)
+        Commands(capsys, sites.there)("backup", "create", tmp_path, "--topics", name)
         await refuses(case.restore_says, *restore, "--dry-run")
         await refuses(case.restore_says, *restore)
         if case.mirror_says is None:
-            await asyncio.to_thread(Commands(capsys, sites.here), *mirror, "--dry-run")
+            Commands(capsys, sites.here)(*mirror, "--dry-run")
             return
         await refuses(case.mirror_says, *mirror, "--dry-run")
         if kind in {SCHEMAS, TOPICS, RECORDS}:
@@ -176,6 +175,7 @@ async def test_a_conflict_is_refused(sites, conflict, capsys, tmp_path):
     ],
     ids=["taken", "missing", "refused"],
 )
+@simulated_sites
 async def test_a_mirror_that_ends_for_its_topics_has_copied_no_schemas_and_no_acls(sites, capsys, words, options):
     async with AsyncExitStack() as stack:
         await taken_topic(sites, stack)
@@ -186,11 +186,12 @@ async def test_a_mirror_that_ends_for_its_topics_has_copied_no_schemas_and_no_ac
         stack.push_async_callback(sites.admin.remove_acls, acls)
         before = await contents(sites.target)
         command = "mirror", "run", *options.format(sites.name).split(), "--from", sites.there, "--acls"
-        answer = (await asyncio.to_thread(Commands(capsys, sites.here).run, *command, "--format", "json", code=1)).json
+        answer = Commands(capsys, sites.here).run(*command, "--format", "json", code=1).json
         assert words in answer["error"]["message"]
         assert await contents(sites.target) == before
 
 
+@simulated_sites
 async def test_no_promotion_passes_over_a_new_kind(sites, monkeypatch):
     async with sites.mirror():
         await sites.reaches(0)

@@ -1,12 +1,10 @@
-"""MirrorService and the setting `mirror` on real nodes, through plain stubs."""
+"""MirrorService and the setting `mirror` on simulated nodes, through plain stubs."""
 
-import signal
-from collections.abc import AsyncIterator, Callable
+import functools
 
 import pytest
 
 from penstock.client import Admin, MirrorFencedError, TopicPartition
-from penstock.client.local.cluster import DevCluster
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
 from penstock.protocol.errors import from_status
 from penstock.protocol.reasons import Reason
@@ -18,19 +16,21 @@ from tests.cluster.conftest import CALM
 from tests.cluster.groups.grouping import TIMEOUT_S, Member, Nodes, failure_of, persistently, reason_of
 from tests.cluster.reading import controller_of, healthy, read_all
 from tests.mirror.cluster.mirror_calls import Mirrored, reason, stored
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(scope="module")
-def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:
-    return start_cluster(3, offsets_topic_partitions=3, **CALM)
+def on_three_nodes(test):
+    """Decorate a test. Its first parameter gets the stubs to a new cluster."""
 
+    @simulated(offsets_topic_partitions=3, **CALM)
+    @functools.wraps(test)
+    async def run(cluster, *arguments, **named):
+        async with Nodes(cluster) as nodes:
+            await test(nodes, *arguments, **named)
 
-@pytest.fixture
-async def nodes(cluster: DevCluster) -> AsyncIterator[Nodes]:
-    async with Nodes(cluster) as connected:
-        yield connected
+    return run
 
 
 async def offsets_in(mirrored: Mirrored) -> list[int]:
@@ -40,6 +40,7 @@ async def offsets_in(mirrored: Mirrored) -> list[int]:
     return [offset for offset, _ in records]
 
 
+@on_three_nodes
 async def test_batches_keep_their_offsets_and_the_start_follows(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create([1, 2, 3])
     assert await mirrored.copy() == pb.CopiedBatchesResult()
@@ -50,12 +51,14 @@ async def test_batches_keep_their_offsets_and_the_start_follows(nodes: Nodes) ->
     assert await mirrored.copy(log_start_offset=99) == pb.CopiedBatchesResult(end_offset=5, log_start_offset=5)
 
 
+@on_three_nodes
 async def test_thousands_of_tiny_batches_are_one_request(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create([1, 2])
     assert (await mirrored.copy(*map(stored, range(3_000)))).end_offset == 3_000
     assert await offsets_in(mirrored) == list(range(3_000))
 
 
+@on_three_nodes
 async def test_each_partition_has_its_own_result(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create([1], [1], [1], [1], [1], [1], [2])
     part, damaged = mirrored.part, stored(1)
@@ -90,6 +93,7 @@ async def test_each_partition_has_its_own_result(nodes: Nodes) -> None:
     assert "100001 batches" in (await failure_of(mirrored.copy_all(part(0, batches=[stored(1)] * 100_001)))).message
 
 
+@on_three_nodes
 async def test_a_replaced_or_empty_token_writes_nothing(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create()
     await mirrored.copy(stored(0))
@@ -108,7 +112,8 @@ async def test_a_replaced_or_empty_token_writes_nothing(nodes: Nodes) -> None:
     assert not {"never-made", MIRRORS_KEY} & {group.group_id for group in groups.groups}
 
 
-async def test_producers_and_operators_are_refused_until_the_promotion(cluster: DevCluster, nodes: Nodes) -> None:
+@on_three_nodes
+async def test_producers_and_operators_are_refused_until_the_promotion(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create()
     await mirrored.copy(stored(0))
     publish = producer_service_pb2.PublishRequest(topic=mirrored.name, partition=0, records=[{"value": b"1"}])
@@ -117,7 +122,7 @@ async def test_producers_and_operators_are_refused_until_the_promotion(cluster: 
     assert refused.reason is Reason.LEADER_NOT_AVAILABLE
     assert "a mirror of 'orders' in cluster 'east'" in refused.message
     assert "`penstock mirror promote`" in refused.message
-    async with Admin(cluster.bootstrap) as admin:
+    async with Admin(nodes.cluster.bootstrap) as admin:
         with pytest.raises(MirrorFencedError, match="penstock mirror promote"):
             await admin.add_partitions(mirrored.name, 2)
         with pytest.raises(MirrorFencedError, match="penstock mirror promote"):
@@ -135,6 +140,7 @@ async def test_producers_and_operators_are_refused_until_the_promotion(cluster: 
 
 
 @pytest.mark.parametrize("via", [1, 2])
+@on_three_nodes
 async def test_copied_offsets_replace_only_what_they_may(nodes: Nodes, via: int) -> None:
     mirrored, group = await Mirrored(nodes, via).create([3]), "moving"
     await mirrored.copy(stored(0, 10), node_id=3)
@@ -154,6 +160,7 @@ async def test_copied_offsets_replace_only_what_they_may(nodes: Nodes, via: int)
     assert await after(9, final=True) == await after(-1, final=True) == (True, 8)
 
 
+@on_three_nodes
 async def test_a_group_with_members_takes_offsets_and_a_queue_does_not(nodes: Nodes) -> None:
     mirrored = await Mirrored(nodes).create()
     await mirrored.copy(stored(0, 3))
@@ -171,6 +178,7 @@ async def test_a_group_with_members_takes_offsets_and_a_queue_does_not(nodes: No
     assert (await persistently(lambda: queues.Take(take, timeout=TIMEOUT_S))).jobs
 
 
+@on_three_nodes
 async def test_states_are_merged_and_listed_by_any_node(nodes: Nodes) -> None:
     mirrored, other = await Mirrored(nodes).create([1], [2]), await Mirrored(nodes).create()
     assert (await mirrored.listed()).topics[0].status == pb.MIRROR_STATUS_NOT_RUNNING
@@ -196,36 +204,33 @@ async def test_states_are_merged_and_listed_by_any_node(nodes: Nodes) -> None:
     assert [event.committed.client_id for event in events if event.HasField("committed")] == ["penstock-mirror"]
 
 
-@pytest.mark.own_cluster
-async def test_an_end_is_told_only_when_it_is_committed(cluster: DevCluster, nodes: Nodes) -> None:
+@on_three_nodes
+async def test_an_end_is_told_only_when_it_is_committed(nodes: Nodes) -> None:
     """Rule 64."""
-    async with Admin(cluster.bootstrap) as admin:
+    async with Admin(nodes.cluster.bootstrap) as admin:
         leader = await controller_of(admin)
-    follower, third = (node for node in cluster.node_ids if node != leader)
+    follower, third = (node for node in nodes.cluster.node_ids if node != leader)
     mirrored = await Mirrored(nodes, leader).create([leader, follower], [leader, third])
     await mirrored.copy(stored(0), node_id=leader)
-    cluster.signal(follower, signal.SIGSTOP)
-    try:
-        request = pb.CopyBatchesRequest(partitions=[mirrored.part(batches=[stored(1)], log_start_offset=1)])
-        (result,) = (await mirrored.stub().CopyBatches(request, timeout=25)).results  # a fifth is for the answer
-        assert reason(result) is Reason.OUTCOME_UNKNOWN
-        results = await mirrored.copy_all(mirrored.part(0), mirrored.part(1), node_id=leader)
-        assert [reason(result) for result in results] == [Reason.LEADER_NOT_AVAILABLE, None]
-    finally:
-        cluster.signal(follower, signal.SIGCONT)
+    nodes.cluster.freeze(follower, 30)
+    request = pb.CopyBatchesRequest(partitions=[mirrored.part(batches=[stored(1)], log_start_offset=1)])
+    (result,) = (await mirrored.stub().CopyBatches(request, timeout=25)).results  # a fifth is for the answer
+    assert reason(result) is Reason.OUTCOME_UNKNOWN
+    results = await mirrored.copy_all(mirrored.part(0), mirrored.part(1), node_id=leader)
+    assert [reason(result) for result in results] == [Reason.LEADER_NOT_AVAILABLE, None]
     assert await mirrored.copy(node_id=leader) == pb.CopiedBatchesResult(end_offset=2, log_start_offset=0)
 
 
-@pytest.mark.own_cluster
-async def test_state_and_marks_survive_their_coordinator(cluster: DevCluster, nodes: Nodes) -> None:
-    await healthy(cluster)
+@on_three_nodes
+async def test_state_and_marks_survive_their_coordinator(nodes: Nodes) -> None:
+    await healthy(nodes.cluster)
     coordinator = await nodes.coordinator(MIRRORS_KEY)
-    other = next(node for node in cluster.node_ids if node != coordinator)
+    other = next(node for node in nodes.cluster.node_ids if node != coordinator)
     mirrored = await Mirrored(nodes, other).create([other])
     await mirrored.copy(stored(0, 5), node_id=other)
     await mirrored.state(state={"source_epoch": 0, "progress": {"problem": "slow"}})
     assert reason(await mirrored.offset(MIRRORS_KEY, 3, final=True)) is None
-    cluster.kill(coordinator)
+    nodes.cluster.kill(coordinator)
     state = (await mirrored.state()).state
     assert (state.HasField("source_epoch"), state.progress.problem) == (True, "slow")
     assert (await mirrored.offset(MIRRORS_KEY, 2)).kept

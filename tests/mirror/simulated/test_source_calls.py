@@ -1,7 +1,8 @@
-"""A Penstock cluster of one node as a mirror's source."""
+"""A simulated Penstock cluster as a mirror's source."""
 
 import asyncio
 import contextlib
+import functools
 
 import pytest
 
@@ -9,7 +10,6 @@ from penstock.client import Consumer, Producer, TopicPartition
 from penstock.mirror.source import SourceBounds, SourceFaultKind, SourceGroup, SourceOffset
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.protocol.payload import check_payload
-from tests.cluster.conftest import CALM
 from tests.mirror.reading import (
     MIB,
     PATIENCE_S,
@@ -23,26 +23,30 @@ from tests.mirror.reading import (
     values_of,
     write,
 )
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
 
 DIVERGED, BELOW_START = SourceFaultKind.DIVERGED, SourceFaultKind.BELOW_START
 NODE = 1
+UNCLEAN = {"unclean_leader_election": True, "min_insync_replicas": 1}
 
 
-@pytest.fixture(scope="module")
-def cluster(start_cluster):
-    return start_cluster(1, **CALM)
+def on_one_node(test):
+    """Decorate a test. Its first parameter gets a new cluster, an admin client of it, and the source that reads it."""
+
+    @simulated(nodes=1)
+    @functools.wraps(test)
+    async def run(cluster, **named):
+        async with opened(cluster.bootstrap) as (admin, source):
+            await test((cluster, admin, source), **named)
+
+    return run
 
 
-@pytest.fixture
-async def world(cluster):
-    async with opened(cluster.bootstrap) as pair:
-        yield pair
-
-
-async def test_committed_records_come_without_their_producer(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_committed_records_come_without_their_producer(site):
+    cluster, admin, source = site
     topic = await admin.create_topic("ledger")
     async with Producer(cluster.bootstrap, transactional_id="ledger") as producer:
         for value in (b"kept", b"aborted", b"kept too"):
@@ -61,8 +65,9 @@ async def test_committed_records_come_without_their_producer(cluster, world):
     assert values_of((await answer(source, position)).batches) == [(6, b"open")]
 
 
-async def test_describe_tells_settings_and_leaves_out_what_is_internal_or_incomplete(world):
-    admin, source = world
+@on_one_node
+async def test_describe_tells_settings_and_leaves_out_what_is_internal_or_incomplete(site):
+    _, admin, source = site
     topic = await admin.create_topic("described", 3, config={"retention_bytes": 12345})
     await admin.create_topic("described-half", config={"restoring": "backup"})
     await admin.alter_offsets("makes-an-internal-topic", {TopicPartition("described", 0): 0})
@@ -82,8 +87,9 @@ async def test_describe_tells_settings_and_leaves_out_what_is_internal_or_incomp
     assert "described-half" in (await source.describe(lambda _: True)).topics
 
 
-async def test_each_partition_gets_its_turn_within_the_limit(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_each_partition_gets_its_turn_within_the_limit(site):
+    cluster, admin, source = site
     topic = await admin.create_topic("fair", 4)
     for partition in range(4):
         await write(cluster.bootstrap, "fair", [bytes([partition]) * 1000] * 12, partition)
@@ -96,8 +102,9 @@ async def test_each_partition_gets_its_turn_within_the_limit(cluster, world):
     assert max(position.offset for position in positions.values()) <= 4
 
 
-async def test_a_paused_partition_does_not_keep_others_from_being_read(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_a_paused_partition_does_not_keep_others_from_being_read(site):
+    cluster, admin, source = site
     topic = await admin.create_topic("paused", 2)
     await write(cluster.bootstrap, "paused", [b"%04d" % number * 250 for number in range(20)])
     first = await answer(source, at(topic), 2500)
@@ -107,8 +114,9 @@ async def test_a_paused_partition_does_not_keep_others_from_being_read(cluster, 
     assert values_of([*first.batches, *rest]) == [(number, b"%04d" % number * 250) for number in range(20)]
 
 
-async def test_another_position_than_the_next_one_is_read_as_asked(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_another_position_than_the_next_one_is_read_as_asked(site):
+    cluster, admin, source = site
     topic = await admin.create_topic("seeking")
     await write(cluster.bootstrap, "seeking", [b"%d" % number for number in range(8)])
     for offset in (0, 0, 5, 2):
@@ -116,8 +124,9 @@ async def test_another_position_than_the_next_one_is_read_as_asked(cluster, worl
         assert values_of(read.batches) == [(offset, b"%d" % offset)]
 
 
-async def test_cancelled_calls_lose_nothing(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_cancelled_calls_lose_nothing(site):
+    cluster, admin, source = site
     topic = await admin.create_topic("cancelled")
     await write(cluster.bootstrap, "cancelled", [b"%d" % number for number in range(30)])
     position, batches, turns = at(topic), [], 0
@@ -134,8 +143,9 @@ async def test_cancelled_calls_lose_nothing(cluster, world):
     assert values_of(batches) == [(number, b"%d" % number) for number in range(30)]
 
 
-async def test_a_topic_that_was_made_again_is_unknown(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_a_topic_that_was_made_again_is_unknown(site):
+    cluster, admin, source = site
     topic = await admin.create_topic("again")
     await write(cluster.bootstrap, "again", [b"old"])
     _, position = await read_to(source, at(topic), 1)
@@ -146,8 +156,9 @@ async def test_a_topic_that_was_made_again_is_unknown(cluster, world):
     assert (await inspected(source, position)).fault.kind is SourceFaultKind.UNKNOWN_TOPIC
 
 
-async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(site):
+    cluster, admin, source = site
     await admin.create_topic("grouped")
     await write(cluster.bootstrap, "grouped", [b"x"] * 3)
     partition = TopicPartition("grouped", 0)
@@ -173,17 +184,19 @@ async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(cl
     assert await source.groups([]) == []
 
 
-async def test_a_source_that_is_slower_than_the_first_deadline_shows_no_transaction(world, monkeypatch):
+@on_one_node
+async def test_a_source_that_is_slower_than_the_first_deadline_shows_no_transaction(site, monkeypatch):
     monkeypatch.setattr("penstock.mirror.penstock_source.groups.SETTLE_MS", 1)
-    admin, source = world
+    _, admin, source = site
     await admin.create_topic("slow")
     await admin.alter_offsets("slow", {TopicPartition("slow", 0): 0})
     (found,) = await source.groups(["slow"])
     assert found == SourceGroup("slow", 0, {TopicPartition("slow", 0): SourceOffset(0)}, single_run=found.single_run)
 
 
-async def test_sizes_and_what_cannot_move(cluster, world):
-    admin, source = world
+@on_one_node
+async def test_sizes_and_what_cannot_move(site):
+    cluster, admin, source = site
     await admin.create_topic("sized", 2)
     await write(cluster.bootstrap, "sized", [b"x" * 5000])
     sizes = await source.sizes([TopicPartition("sized", 0), TopicPartition("sized", 1)])
@@ -198,20 +211,20 @@ async def test_sizes_and_what_cannot_move(cluster, world):
     assert "`penstock backup`" in sentence
 
 
-@pytest.mark.own_cluster
-async def test_divergence_is_told_from_retention(cluster, world):
+@on_one_node
+async def test_divergence_is_told_from_retention(site):
     """Three leaderships write: `all` has records of each, `late` only of the last, `holed` none of the second."""
-    admin, source = world
+    cluster, admin, source = site
     topics = {name: await admin.create_topic(name) for name in ("all", "late", "holed", "trimmed")}
     epochs = []
     for names in (["all", "holed", "trimmed"], ["all", "trimmed"], list(topics)):
         if epochs:
-            await asyncio.to_thread(restart, cluster)
+            restart(cluster)
         for name in names:
             await write(cluster.bootstrap, name, [b"x"] * 4)
         epochs.append((await admin.describe_topic("all")).partitions[0].leader_epoch)
     await admin.trim_topic("trimmed", {0: 10})
-    await asyncio.to_thread(restart, cluster)  # only then a node forgets the epochs below the start
+    restart(cluster)  # only then a node forgets the epochs below the start
     first, second, third = epochs
     expected = {
         ("all", 4, first): None,
@@ -234,3 +247,44 @@ async def test_divergence_is_told_from_retention(cluster, world):
     for position in (at(topics["all"], 4, third + 100), at(topics["all"], 13)):  # as from a leader that is behind
         for (read,) in (await source.inspect([position]), await source.fetch(NODE, [position], MIB, 30_000)):
             assert read.fault.kind is SourceFaultKind.UNAVAILABLE
+
+
+async def until_partition(admin, name, condition):
+    async with asyncio.timeout(2 * PATIENCE_S):
+        while not condition((await admin.describe_topic(name)).partitions[0]):  # noqa: ASYNC110 - it asks a node
+            await asyncio.sleep(0.05)
+
+
+@simulated(preferred_leader_delay_ms=3_600_000)
+async def test_rule_61_an_unclean_election_is_noticed_and_a_clean_one_is_followed(cluster):
+    """Node 2 leads and freezes. Node 3 has the first half of `cut`, and nothing of `emptied`."""
+    at_1 = cluster.plan.nodes[0].client
+    async with opened(at_1) as (admin, source), opened(at_1) as (_, sleeper):
+        topics = {
+            name: await admin.create_topic(name, assignments=[[2, 3]], config=UNCLEAN) for name in ("cut", "emptied")
+        }
+        topics["clean"] = await admin.create_topic("clean", assignments=[[2, 1]], config={"min_insync_replicas": 1})
+        await write(at_1, "cut", [b"old"] * 2)
+        cluster.kill(3)
+        positions = {}
+        for name, topic in topics.items():
+            await write(at_1, name, [b"old"] * 2)
+            _, positions[name] = await read_to(source, at(topic), 4 if name == "cut" else 2)
+        await read_to(sleeper, at(topics["emptied"]), 2)
+        assert await sleeper.fetch(2, [], MIB, 0) == []  # paused: its stream hears of nothing that follows
+        await until_partition(admin, "clean", lambda partition: len(partition.isr) == 2)
+
+        cluster.freeze(2, 20)
+        cluster.start([3])
+        for name in topics:
+            await until_partition(admin, name, lambda partition: partition.leader in {1, 3})
+            await write(at_1, name, [b"new"] * 5)
+        assert values_of((await read_to(source, positions["clean"], 7))[0]) == [(at, b"new") for at in range(2, 7)]
+        for name in ("cut", "emptied"):
+            for ask in (inspected, answer):
+                assert (await ask(source, positions[name])).fault.kind is SourceFaultKind.DIVERGED
+
+        await until_partition(admin, "emptied", lambda partition: 2 in partition.isr)
+        await admin.elect_preferred_leaders([TopicPartition("emptied", 0)])
+        await until_partition(admin, "emptied", lambda partition: partition.leader == 2)
+        assert (await answer(sleeper, positions["emptied"])).fault.kind is SourceFaultKind.DIVERGED

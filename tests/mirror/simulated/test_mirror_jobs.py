@@ -1,11 +1,11 @@
-"""The jobs of a mirror between two real clusters."""
+"""The jobs of a mirror between two simulated clusters."""
 
 import asyncio
 import contextlib
 import itertools
 import random
 import re
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -14,7 +14,6 @@ from penstock.cli.mirror.loss_text import loss_statement
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
 from penstock.client.errors import is_retriable
 from penstock.mirror import runner as runners
-from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.check import check_partitions, pairs_of
 from penstock.mirror.copier import CopyOptions, RecordCopier
 from penstock.mirror.ends import OutputBarrier
@@ -26,186 +25,23 @@ from penstock.mirror.errors import (
     SchemaConflictError,
 )
 from penstock.mirror.failover import ForcedPromotionJob
-from penstock.mirror.move import move_group
 from penstock.mirror.penstock_source import PenstockSource
 from penstock.mirror.preview import preview_mirror
-from penstock.mirror.promotion import PromotionJob, PromotionOptions, close_topic
-from penstock.mirror.runner import MirrorOptions, MirrorRunner
+from penstock.mirror.promotion import PromotionJob, close_topic
+from penstock.mirror.runner import MirrorOptions
 from penstock.mirror.target import MirrorTarget
 from penstock.mirror.topics import GroupSelection, TopicSelection
 from penstock.mirror.waiting import background_tasks
-from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import TopicConfig
 from tests.cluster.compacted import AT_REST, KEYS, CompactedTopic
-from tests.cluster.conftest import CALM
+from tests.mirror.sites import CompactedSource, simulated_sites
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(scope="module")
-def clusters(start_cluster):
-    limits = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1, "compaction_interval_ms": 500}
-    return [start_cluster(1, **limits, **CALM) for _ in range(2)]
-
-
-class CompactedSource(PenstockSource):
-    """A source without some batches. A node would take minutes to remove a tombstone."""
-
-    def __init__(self, admin, compacted):
-        super().__init__(admin)
-        self.compacted = compacted
-
-    async def fetch(self, *arguments):
-        reads = await super().fetch(*arguments)
-        for batch in (batch for read in reads for batch in read.batches if batch.base_offset in self.compacted):
-            batch.batch = EMPTY_PAYLOAD
-        return reads
-
-
-@dataclass
-class Sites:
-    there: str
-    here: str
-    admin: MirrorAdmin
-    target: MirrorTarget
-    producer: Producer
-    name: str
-    told: list = field(default_factory=list)
-    compacted: set = field(default_factory=set)
-
-    @contextlib.asynccontextmanager
-    async def source(self):
-        source = CompactedSource(self.admin, self.compacted)
-        try:
-            yield source
-        finally:
-            await source.close()
-
-    @contextlib.asynccontextmanager
-    async def mirror(self, *, accepts_gap=False, schemas=None, groups=(), patterns=(), **selection):
-        topics, records = TopicSelection([self.name, *patterns], **selection), CopyOptions(accepts_gap=accepts_gap)
-        options = MirrorOptions(topics, records, groups=GroupSelection(groups))
-        async with self.source() as source:
-            runner = MirrorRunner(source, self.target, options, self.told.append, schemas)
-            task = asyncio.create_task(runner.run())
-
-            async def has_started():
-                return runner.has_started or (task.done() and task.result())
-
-            try:
-                await poll_until(has_started)
-                yield task
-            finally:
-                task.cancel()
-                await asyncio.wait([task])
-                if not task.cancelled() and not isinstance(task.exception(), MirrorReplacedError):
-                    raise task.exception()
-
-    async def write(self, count, partition=0):
-        records = [NewRecord(b"v%d" % at, key=b"k", headers=[("h", b"1")], timestamp_ms=5 + at) for at in range(count)]
-        await self.producer.append(self.name, partition, records)
-
-    async def trim(self, offset):
-        """At the source, and wait until the copy has followed."""
-        await self.admin.trim_topic(self.name, offset)
-
-        async def holds():
-            return list((await self.target.log_starts([(await self.target.topics())[self.name]])).values()) == [offset]
-
-        await poll_until(holds)
-
-    async def status(self):
-        return (await self.target.list_mirrors([self.name], include_partitions=True))[0]
-
-    async def reaches(self, *ends):
-        async def holds():
-            reports = [one.progress for one in (await self.status()).partitions]
-            return tuple(one.end_offset for one in reports) == ends and all(one.has_caught_up for one in reports)
-
-        await poll_until(holds)
-
-    async def stops(self):
-        async def holds():
-            return (await self.status()).status == pb.MIRROR_STATUS_STOPPED
-
-        await poll_until(holds)
-        return await self.status()
-
-    async def has_problem(self, words):
-        """Empty: none."""
-
-        async def holds():
-            problem = (await self.status()).problem
-            return words in problem if words else not problem
-
-        await poll_until(holds)
-
-    async def has_offset(self, group, *offsets):
-        async def holds():
-            groups = [one.group_id for one in await self.target.list_groups()]
-            found = await self.target.group_offsets(group) if group in groups else {}
-            return [one.offset for one in found.values()] == list(offsets)
-
-        await poll_until(holds)
-
-    async def promote(self, *others, **options):
-        async with self.source() as source:
-            job = PromotionJob(source, self.target, PromotionOptions(quiet_ms=0, **options), self.told.append)
-            return await job.run([self.name, *others])
-
-    async def move(self, group, timeout_ms=30_000, **options):
-        async with self.source() as source:
-            return await move_group(source, self.target, group, timeout_ms, self.told.append, **options)
-
-    async def force(self, *, validate_only=True):
-        job = ForcedPromotionJob(self.target, 30_000, self.told.append)
-        return await job.run([self.name], validate_only=validate_only)
-
-    async def preview(self, *groups, **selection):
-        options = MirrorOptions(TopicSelection([self.name], **selection), groups=GroupSelection(groups))
-        async with self.source() as source:
-            return await preview_mirror(source, self.target, options)
-
-    async def leaves_out(self, words):
-        """Empty: nothing."""
-
-        async def holds():
-            status = await self.status()
-            left_out, is_incomplete = (
-                status.partitions[0].progress.left_out,
-                status.status == pb.MIRROR_STATUS_INCOMPLETE,
-            )
-            return is_incomplete and words in left_out if words else status.status == pb.MIRROR_STATUS_FOLLOWING
-
-        await poll_until(holds)
-
-    async def records(self, bootstrap):
-        found = []
-        async with Consumer(bootstrap, isolation="read_committed") as consumer:
-            await consumer.assign_topics([self.name], start="earliest")
-            ends = await consumer.end_offsets(consumer.assignment())
-            while any(consumer.position(partition) < end for partition, end in ends.items()):
-                found += [record[:7] for record in await consumer.poll(10_000, timeout=0.2)]
-        return sorted(found)
-
-
-@pytest.fixture
-async def sites(clusters, request, monkeypatch):
-    for name, time_ms in (("TOPICS_MS", 300), ("TOPICS_SOON_MS", 200), ("OFFSETS_MS", 100), ("WATCH_MS", 50)):
-        monkeypatch.setattr(runners, name, time_ms)
-    monkeypatch.setattr("penstock.mirror.copier.LEAST_INTERVAL_MS", 150)
-    monkeypatch.setattr("penstock.mirror.copier.REFUSED_MS", 100)
-    there, here = (cluster.bootstrap for cluster in clusters)
-    async with MirrorAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
-        name = request.node.name[5:].replace("[", "-").rstrip("]")
-        await admin.create_topic(name, 1)
-        yield Sites(there, here, admin, target, producer, name)
-        for mirrored in await target.list_mirrors():  # the offsets of groups would wait for it
-            await target.delete_topic(mirrored.name)
-
-
+@simulated_sites
 async def test_a_topic_moves_with_its_committed_records_settings_and_partitions(sites):
     await sites.write(10)
     await sites.admin.trim_topic(sites.name, 3)
@@ -231,6 +67,7 @@ async def test_a_topic_moves_with_its_committed_records_settings_and_partitions(
     assert (await sites.promote()).not_mirrored == [sites.name]
 
 
+@simulated_sites
 async def test_a_promotion_copies_the_rest_by_itself(sites):
     async with sites.mirror():
         await sites.reaches(0)
@@ -244,6 +81,7 @@ async def test_a_promotion_copies_the_rest_by_itself(sites):
     await sites.has_offset("rest", 4)
 
 
+@simulated_sites
 async def test_an_open_transaction_refuses_the_promotion(sites):
     async with Producer(sites.there, transactional_id="open") as producer, sites.mirror():
         async with producer.transaction() as transaction:
@@ -253,6 +91,7 @@ async def test_an_open_transaction_refuses_the_promotion(sites):
         await sites.reaches(2)
 
 
+@simulated_sites
 async def test_a_refused_promotion_gives_the_topic_back_to_the_running_mirror(sites, monkeypatch):
     partition, copy_groups = TopicPartition(sites.name, 0), PromotionJob._copy_groups
 
@@ -273,6 +112,7 @@ async def test_a_refused_promotion_gives_the_topic_back_to_the_running_mirror(si
         await sites.has_offset("followed", 5)
 
 
+@simulated_sites
 async def test_an_interrupted_promotion_keeps_its_topic_until_it_is_repeated(sites):
     async with sites.mirror():
         await close_topic(sites.target, (await sites.target.topics())[sites.name])
@@ -283,6 +123,7 @@ async def test_an_interrupted_promotion_keeps_its_topic_until_it_is_repeated(sit
         assert (await sites.promote()).ends == {sites.name: [2]}
 
 
+@simulated_sites
 async def test_the_later_of_two_mirrors_goes_on(sites):
     await sites.write(3)
     async with sites.mirror() as earlier, sites.mirror():
@@ -293,6 +134,7 @@ async def test_the_later_of_two_mirrors_goes_on(sites):
     assert await sites.records(sites.here) == await sites.records(sites.there)
 
 
+@simulated_sites
 async def test_a_source_that_has_run_away_stops_its_partition_until_the_gap_is_accepted(sites):
     await sites.admin.add_partitions(sites.name, 2)
     await sites.write(2)
@@ -313,6 +155,7 @@ async def test_a_source_that_has_run_away_stops_its_partition_until_the_gap_is_a
     assert await sites.records(sites.here) == await sites.records(sites.there)
 
 
+@simulated_sites
 async def test_a_topic_that_was_made_again_is_not_continued_and_can_be_forced(sites):
     await sites.write(2)
     async with sites.mirror():
@@ -335,6 +178,7 @@ async def test_a_topic_that_was_made_again_is_not_continued_and_can_be_forced(si
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
+@simulated_sites
 async def test_a_forced_promotion_raises_offsets_that_the_start_has_passed(sites, is_moved):
     group = sites.name
     await sites.write(9)
@@ -349,6 +193,7 @@ async def test_a_forced_promotion_raises_offsets_that_the_start_has_passed(sites
     await sites.has_offset(group, 6)
 
 
+@simulated_sites
 async def test_a_group_moves_when_it_has_stopped_and_the_copy_has_reached_it(sites):
     partition = TopicPartition(sites.name, 0)
     async with sites.mirror():
@@ -373,6 +218,7 @@ async def test_a_group_moves_when_it_has_stopped_and_the_copy_has_reached_it(sit
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
+@simulated_sites
 async def test_a_copy_that_was_overdue_is_promoted_only_if_it_has_missed_no_tombstone(sites, is_deleted):
     config = {"cleanup_policy": "compact", "delete_retention_ms": 0, "min_compaction_lag_ms": 10**9}
     await sites.admin.alter_topic(sites.name, config)
@@ -392,6 +238,7 @@ async def test_a_copy_that_was_overdue_is_promoted_only_if_it_has_missed_no_tomb
 
 
 @pytest.mark.parametrize("is_mirrored", [True, False])
+@simulated_sites
 async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_mirrored):
     if is_mirrored:
         async with sites.mirror():
@@ -423,6 +270,7 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
     assert await sites.target.log_ends([(await sites.target.topics())[sites.name]]) == {(sites.name, 0): 0}
 
 
+@simulated_sites
 async def test_a_group_that_reads_another_topic_here_gets_its_offsets(sites):
     await sites.target.create_topic("other", 1)
     await sites.write(3)
@@ -436,6 +284,7 @@ async def test_a_group_that_reads_another_topic_here_gets_its_offsets(sites):
         assert (await sites.target.group_offsets("both"))[TopicPartition(sites.name, 0)].offset == 1
 
 
+@simulated_sites
 async def test_a_group_that_was_moved_and_goes_on_at_the_source_keeps_its_offsets_and_is_named(sites):
     partition = TopicPartition(sites.name, 0)
     await sites.write(9)
@@ -450,6 +299,7 @@ async def test_a_group_that_was_moved_and_goes_on_at_the_source_keeps_its_offset
     await sites.has_offset("back", 1)
 
 
+@simulated_sites
 async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed(sites, monkeypatch):
     """Below the start, it would send the group to the end. The leader misses a question, and a group vanishes."""
     partition = TopicPartition(sites.name, 0)
@@ -480,6 +330,7 @@ async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed
 
 
 @pytest.mark.parametrize("with_groups", [True, False])
+@simulated_sites
 async def test_a_promotion_raises_offsets_to_a_start_that_only_the_copy_has(sites, with_groups):
     await sites.write(9)
     await sites.admin.alter_offsets(sites.name, {TopicPartition(sites.name, 0): 1})
@@ -490,6 +341,7 @@ async def test_a_promotion_raises_offsets_to_a_start_that_only_the_copy_has(site
     assert [one.offset for one in (await sites.target.group_offsets(sites.name)).values()] == [5]
 
 
+@simulated_sites
 async def test_a_group_whose_offset_a_failed_promotion_has_raised_is_still_followed(sites, monkeypatch):
     async def fail(*_):
         raise MirrorError("interrupted")
@@ -506,6 +358,7 @@ async def test_a_group_whose_offset_a_failed_promotion_has_raised_is_still_follo
         await sites.has_offset("raised", 8)
 
 
+@simulated_sites
 async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_again(sites):
     partition = TopicPartition(sites.name, 0)
     await sites.write(9)
@@ -532,6 +385,7 @@ async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_a
     await sites.has_offset("replay", 3)
 
 
+@simulated_sites
 async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(sites):
     await sites.admin.alter_topic(sites.name, {"retention_bytes": 10**6})
     async with sites.mirror():
@@ -542,6 +396,7 @@ async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(si
     assert note in sites.told
 
 
+@simulated_sites
 async def test_a_promotion_names_a_compaction_that_the_source_has_ended(sites):
     await sites.admin.alter_topic(sites.name, {"cleanup_policy": "compact"})
     async with sites.mirror():
@@ -551,6 +406,7 @@ async def test_a_promotion_names_a_compaction_that_the_source_has_ended(sites):
     assert note.endswith("cleanup_policy is compact here, and delete there")
 
 
+@simulated_sites
 async def test_a_topic_whose_settings_cannot_be_read_waits_or_keeps_them(sites, monkeypatch):
     describe, denied, new = PenstockSource.describe, set(), f"{sites.name}-new"
 
@@ -598,6 +454,7 @@ class Refusing:
 
 
 @pytest.mark.parametrize(("who", "ending"), [("source", OtherClusterError), ("registry", SchemaConflictError)])
+@simulated_sites
 async def test_a_refusal_does_not_end_a_mirror_that_has_started(sites, monkeypatch, who, ending):
     describe, refusing = PenstockSource.describe, {"source": Refusing(), "registry": Refusing()}
 
@@ -625,6 +482,7 @@ async def test_a_refusal_does_not_end_a_mirror_that_has_started(sites, monkeypat
         await outlast()
 
 
+@simulated_sites
 async def test_rule_68_holds_for_a_topic_whose_settings_cannot_be_read(sites):
     name = f"{sites.name}-compacted"
     await sites.admin.create_topic(name, 1, config={"cleanup_policy": "compact", "delete_retention_ms": 123_000})
@@ -640,6 +498,7 @@ async def test_rule_68_holds_for_a_topic_whose_settings_cannot_be_read(sites):
 # ---- What a lost site would cost
 
 
+@simulated_sites
 async def test_rule_79_what_waits_behind_an_open_transaction_counts_as_missing(sites):
     async with Producer(sites.there, transactional_id=sites.name) as producer, sites.mirror():
         await sites.reaches(0)
@@ -660,6 +519,7 @@ async def test_rule_79_what_waits_behind_an_open_transaction_counts_as_missing(s
         await sites.has_problem("")
 
 
+@simulated_sites
 async def test_rule_79_a_new_partition_is_found_with_the_next_sample(sites, monkeypatch):
     monkeypatch.setattr(runners, "TOPICS_MS", 3_600_000)
     async with sites.mirror():
@@ -669,6 +529,7 @@ async def test_rule_79_a_new_partition_is_found_with_the_next_sample(sites, monk
         await sites.reaches(0, 2)
 
 
+@simulated_sites
 async def test_rule_78_an_offset_waits_for_the_outputs_of_its_program(sites):
     group, partition, output = sites.name, TopicPartition(sites.name, 0), f"{sites.name}-out"
     await sites.admin.create_topic(output, 1)
@@ -696,6 +557,7 @@ async def test_rule_78_an_offset_waits_for_the_outputs_of_its_program(sites):
 
 
 @pytest.mark.parametrize("step", ["follow", "move", "promote"])
+@simulated_sites
 async def test_rule_78_an_offset_that_the_source_has_deleted_goes(sites, step):
     group, first, second = sites.name, TopicPartition(sites.name, 0), TopicPartition(sites.name, 1)
     await sites.admin.add_partitions(sites.name, 2)
@@ -719,6 +581,7 @@ async def test_rule_78_an_offset_that_the_source_has_deleted_goes(sites, step):
     await sites.has_offset(f"{group}-own", 4)
 
 
+@simulated_sites
 async def test_a_group_that_is_deleted_here_is_copied_again(sites):
     await sites.write(2)
     await sites.admin.alter_offsets(sites.name, {TopicPartition(sites.name, 0): 1})
@@ -729,6 +592,7 @@ async def test_a_group_that_is_deleted_here_is_copied_again(sites):
 
 
 @pytest.mark.parametrize("answers", [0, 1])
+@simulated_sites
 async def test_a_dry_run_does_not_pass_a_copy_that_it_could_not_compare(sites, monkeypatch, answers):
     """It compares twice: for the records, and for the groups."""
     await sites.write(3)
@@ -746,6 +610,7 @@ async def test_a_dry_run_does_not_pass_a_copy_that_it_could_not_compare(sites, m
         await sites.promote(validate_only=True, patience_ms=0)
 
 
+@simulated_sites
 async def test_the_dry_run_of_a_mirror_names_a_copy_that_it_could_not_compare(sites, monkeypatch):
     await sites.write(5)
     async with sites.mirror():
@@ -759,6 +624,7 @@ async def test_the_dry_run_of_a_mirror_names_a_copy_that_it_could_not_compare(si
     ]
 
 
+@simulated_sites
 async def test_a_dry_run_says_that_a_promotion_has_overtaken_it(sites, monkeypatch):
     async with sites.mirror():
         await sites.reaches(0)
@@ -773,6 +639,7 @@ async def test_a_dry_run_says_that_a_promotion_has_overtaken_it(sites, monkeypat
         await sites.promote(validate_only=True)
 
 
+@simulated_sites
 async def test_a_forced_promotion_without_an_end_says_that_programs_will_repeat_records(sites):
     await sites.write(3)
     async with sites.mirror():
@@ -784,16 +651,16 @@ async def test_a_forced_promotion_without_an_end_says_that_programs_will_repeat_
     assert ancestor.shared(0, 3) == 0
 
 
-@pytest.mark.nightly
-async def test_dry_runs_say_what_a_promotion_does_with_too_few_replicas_in_sync(sites, start_cluster):
-    second = await asyncio.to_thread(start_cluster, 3, offsets_topic_partitions=1, **CALM)
+@simulated_sites
+async def test_dry_runs_say_what_a_promotion_does_with_too_few_replicas_in_sync(sites):
+    second = sites.clusters[0].another(3, offsets_topic_partitions=1)
     async with MirrorTarget(second.bootstrap) as target:
         sites = replace(sites, here=second.bootstrap, target=target)
         await sites.write(3)
         async with sites.mirror(replication_factor=3):
             await sites.reaches(3)
         await target.alter_topic(sites.name, {"min_insync_replicas": 3})
-        await asyncio.to_thread(second.stop, [(await target.describe_topic(sites.name)).partitions[0].replicas[-1]])
+        second.stop([(await target.describe_topic(sites.name)).partitions[0].replicas[-1]])
 
         async def has_shrunk():
             return len((await target.describe_topic(sites.name)).partitions[0].isr) == 2
@@ -808,6 +675,7 @@ async def test_dry_runs_say_what_a_promotion_does_with_too_few_replicas_in_sync(
         assert "will repeat the partitions whose end is not known" in result.notes[0]
 
 
+@simulated_sites
 async def test_a_taken_name_is_in_the_way_and_a_promoted_topic_is_not(sites):
     taken = f"{sites.name}-taken"
     for admin in (sites.admin, sites.target):
@@ -832,6 +700,7 @@ async def test_a_taken_name_is_in_the_way_and_a_promoted_topic_is_not(sites):
 
 
 @pytest.mark.parametrize("obstacle", ["taken", "new"])
+@simulated_sites
 async def test_rule_78_a_move_and_a_promotion_wait_for_a_topic_that_the_mirror_wants(sites, obstacle):
     group, output, unwanted = sites.name, f"{sites.name}-out", f"{sites.name}-other"
     await sites.write(3)
@@ -854,6 +723,7 @@ async def test_rule_78_a_move_and_a_promotion_wait_for_a_topic_that_the_mirror_w
 
 
 @pytest.mark.parametrize("how", ["moved", "committed"])
+@simulated_sites
 async def test_rule_79_a_group_that_is_no_longer_followed_is_named(sites, how):
     group, partition, offsets = sites.name, TopicPartition(sites.name, 0), itertools.cycle(range(2, 8))
     await sites.write(9)
@@ -874,6 +744,7 @@ async def test_rule_79_a_group_that_is_no_longer_followed_is_named(sites, how):
         await sites.leaves_out("")
 
 
+@simulated_sites
 async def test_rule_79_a_promoted_topic_that_grows_at_the_source_is_named(sites):
     drilled = f"{sites.name}-drilled"
     await sites.admin.create_topic(drilled, 1)
@@ -886,6 +757,7 @@ async def test_rule_79_a_promoted_topic_that_grows_at_the_source_is_named(sites)
         await sites.leaves_out("")
 
 
+@simulated_sites
 async def test_groups_that_do_not_fit_are_in_the_way_and_patterns_choose(sites, monkeypatch):
     names = [f"{sites.name}-{suffix}" for suffix in ("left-1", "left-2", "real")]
     for name in names:
@@ -906,6 +778,7 @@ async def test_groups_that_do_not_fit_are_in_the_way_and_patterns_choose(sites, 
 
 
 @pytest.mark.parametrize("config", [{"retention_ms": 3_600_000}, {"retention_bytes": 50_000}])
+@simulated_sites
 async def test_retention_that_would_delete_unread_records_is_in_the_way(sites, config):
     group, now_ms = sites.name, sites.target.clock.wall_ms()
     for number in range(10):
@@ -924,7 +797,7 @@ async def test_retention_that_would_delete_unread_records_is_in_the_way(sites, c
         assert any(note.endswith(f"about {missed + 1} of its records") for note in (await sites.promote()).notes)
 
 
-@pytest.mark.nightly
+@simulated_sites
 async def test_rule_110_an_overtaken_copy_holds_offsets_back_and_is_named(sites, monkeypatch):
     topic, fetch = CompactedTopic(sites.name, sites.admin, sites.producer), CompactedSource.fetch
 

@@ -1,6 +1,7 @@
-"""A real mirror between two nodes, and its check."""
+"""A mirror between two simulated nodes, and its check."""
 
 import asyncio
+import functools
 import random
 
 import pytest
@@ -16,25 +17,15 @@ from penstock.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.mirror.target import MirrorTarget
 from penstock.mirror.topics import TopicSelection
 from penstock.node.partitions.cleanup.policy import SMALL_BYTES
-from tests.cluster.conftest import CALM
 from tests.mirror.reading import MIB, PATIENCE_S, at, opened, read_to, restart, values_of, write
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(scope="module")
-def nodes(start_cluster):
-    return [start_cluster(1, compaction_interval_ms=100, **CALM) for _ in range(2)]
-
-
-@pytest.fixture
-def clusters(nodes):
-    return [node.bootstrap for node in nodes]
-
-
 class Sites:
-    def __init__(self, there, target):
-        self.there, self.target = there, target
+    def __init__(self, first, second, target):
+        self.first, self.there, self.here, self.target = first, first.bootstrap, second.bootstrap, target
 
     async def check(self, *names, origins=None):
         copy = PenstockSource(self.target)
@@ -62,14 +53,20 @@ class Sites:
                 await end_tasks([task])
 
 
-@pytest.fixture
-async def sites(clusters):
-    async with MirrorTarget(clusters[1]) as target:
-        yield Sites(clusters[0], target)
+def on_two_sites(test):
+    @simulated(nodes=1, compaction_interval_ms=100)
+    @functools.wraps(test)
+    async def run(first):
+        second = first.another(compaction_interval_ms=100)
+        async with MirrorTarget(second.bootstrap) as target:
+            await test(Sites(first, second, target))
+
+    return run
 
 
-async def test_a_copy_is_equal_then_behind_and_after_its_promotion_late_and_diverged(clusters, sites):
-    there, here = clusters
+@on_two_sites
+async def test_a_copy_is_equal_then_behind_and_after_its_promotion_late_and_diverged(sites):
+    there, here = sites.there, sites.here
     async with opened(there) as (admin, _):
         await admin.create_topic("orders", config={"timestamp_type": "append"})
         await write(there, "orders", [b"%d" % number for number in range(10)])
@@ -95,8 +92,9 @@ async def test_a_copy_is_equal_then_behind_and_after_its_promotion_late_and_dive
     assert (result.verdict, result.diverged_at, result.late_records) == (CheckVerdict.DIVERGED, 10, 1)
 
 
-async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters, sites):
-    there, _ = clusters
+@on_two_sites
+async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(sites):
+    there = sites.there
     config = {"cleanup_policy": "compact", "min_dirty_ratio": 0, "delete_retention_ms": 0}
     async with opened(there) as (admin, source), asyncio.timeout(PATIENCE_S):
         topic = await admin.create_topic("state", config=config)
@@ -118,15 +116,15 @@ async def test_rule_68_a_key_whose_tombstone_the_mirror_missed_is_found(clusters
     assert result.sentences()[0].startswith("offset 0: key 'gone' has a value here, but none at the source")
 
 
-@pytest.mark.own_cluster
-async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(nodes, sites):
+@on_two_sites
+async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(sites):
     """The epoch that was read last ends below the source's start. That is no divergence."""
-    there = nodes[0].bootstrap
+    there = sites.there
     async with opened(there) as (admin, _):
         await admin.create_topic("ran-away")
         await write(there, "ran-away", [b"copied"])
         await sites.mirror("ran-away", "ran-away")
-        await asyncio.to_thread(restart, nodes[0])
+        restart(sites.first)
         await write(there, "ran-away", [b"deleted", b"deleted", b"kept"])
         await admin.trim_topic("ran-away", {0: 3})
     await sites.mirror("ran-away", "ran-away", CopyOptions(accepts_gap=True))
@@ -134,14 +132,14 @@ async def test_an_accepted_gap_may_span_a_change_of_the_sources_leader(nodes, si
     assert (result.verdict, result.start, result.equal_records) == (CheckVerdict.EQUAL, 3, 1)
 
 
-@pytest.mark.own_cluster
-async def test_a_copy_that_ends_with_such_a_gap_can_be_promoted(nodes, sites):
-    there = nodes[0].bootstrap
+@on_two_sites
+async def test_a_copy_that_ends_with_such_a_gap_can_be_promoted(sites):
+    there = sites.there
     async with opened(there) as (admin, _):
         await admin.create_topic("emptied")
         await write(there, "emptied", [b"copied"])
         await sites.mirror("emptied", "emptied")
-        await asyncio.to_thread(restart, nodes[0])
+        restart(sites.first)
         await write(there, "emptied", [b"deleted", b"deleted"])
         await admin.trim_topic("emptied", {0: 3})
     async with opened(there) as (_, source):
