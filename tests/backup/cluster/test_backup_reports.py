@@ -13,7 +13,7 @@ from penstock.client.local.ports import free_ports
 from penstock.v1.backup_service_pb2 import UpdateTierLocationRequest
 from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
 from tests.cluster.conftest import CALM
-from tests.commands import run_process
+from tests.commands import run_command
 from tests.nodes import formatted, running
 from tests.waiting import wait_until
 
@@ -32,8 +32,8 @@ def report(cluster, **fields):
                 BackupServiceStub(channel).UpdateTierLocation(request, timeout=60)
 
 
-def health(cluster, *options):
-    done = run_process("cluster", "health", "--bootstrap-server", cluster.bootstrap, *options, code=None)
+def health(capsys, cluster, *options):
+    done = run_command(capsys, "cluster", "health", "--bootstrap-server", cluster.bootstrap, *options, code=None)
     assert done.code in {0, 10}, done.err
     return done.out
 
@@ -52,16 +52,18 @@ def tier_samples(cluster):
     return sorted(found)
 
 
-def test_each_fact_of_a_report_is_said_once_for_the_cluster(tmp_path):
+def test_each_fact_of_a_report_is_said_once_for_the_cluster(tmp_path, capsys):
     ports, limits = free_ports(9), CALM | {"tier_unsaved_ms": 1_000}
     plan = make_plan(ports[:6], limits=limits, tier_location=str(tmp_path / "location")).with_metrics(ports[6:])
     with running(formatted(tmp_path / "nodes", plan)) as cluster, blocking.Admin(cluster.bootstrap) as admin:
         admin.create_topic("t", 3, 3, {"remote_storage": True})
-        assert "tiers_verified_ms" not in json.loads(health(cluster, "--format", "json"))
+        assert "tiers_verified_ms" not in json.loads(health(capsys, cluster, "--format", "json"))
         assert tier_samples(cluster) == []
 
         report(cluster, verify_began_ms=NOW_MS)
-        assert "the first pass through all objects is under way since 2027-01-15T08:00:00.000Z" in health(cluster)
+        assert "the first pass through all objects is under way since 2027-01-15T08:00:00.000Z" in health(
+            capsys, cluster
+        )
 
         times = {"pruned_ms": NOW_MS - 1_000, "verified_ms": NOW_MS - 2_000}
         report(cluster, failure="no\x1b[2J", prune_failure="denied", damaged=["object"], **times)
@@ -76,7 +78,7 @@ def test_each_fact_of_a_report_is_said_once_for_the_cluster(tmp_path):
         wait_until(lambda: tier_samples(cluster) == expected)
 
         def is_told():
-            document = json.loads(health(cluster, "--format", "json"))
+            document = json.loads(health(capsys, cluster, "--format", "json"))
             found = [
                 [one["reason"] for one in document[part] if "TIER_" in one["reason"]]
                 for part in ("problems", "warnings")
@@ -85,9 +87,9 @@ def test_each_fact_of_a_report_is_said_once_for_the_cluster(tmp_path):
             return found == [["TIER_NOT_SAVED", "TIER_UNREADABLE"], ["TIER_NOT_PRUNED"]]
 
         wait_until(is_told)
-        text = health(cluster)
+        text = health(capsys, cluster)
         assert "tiers: all objects have been read since 2027-01-15T07:59:58.000Z" in text
         assert r"no\x1b[2J" in text
 
         report(cluster, **times)
-        assert "TIER_" not in health(cluster)
+        assert "TIER_" not in health(capsys, cluster)

@@ -14,8 +14,12 @@ from penstock.backup.plans.restore_plan import logs_of, targets
 from penstock.backup.restore.backup_reader import BackupReader
 from penstock.backup.restore.verify_job import VerifyJob
 from penstock.client import Admin, Consumer, Producer, TopicPartition
-from tests.backup.cluster.test_tier_service import run
-from tests.backup.cluster.test_tiered_topics import TIERED, backup, tiered_cluster
+from tests.backup.cluster.test_tiered_topics import tiered_cluster
+from tests.backup.operating import (
+    TIERED,
+    backup,
+    run,
+)
 from tests.backup.seaweed import BUCKET, needs_seaweed, seaweed
 
 pytestmark = [pytest.mark.long, needs_seaweed]

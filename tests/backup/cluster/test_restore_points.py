@@ -19,7 +19,11 @@ from penstock.backup.locations.repository import BackupRepository
 from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.client import Consumer, Producer, TopicPartition
-from tests.backup.cluster.test_tiered_topics import TIERED, read, tiered_cluster
+from tests.backup.cluster.test_tiered_topics import tiered_cluster
+from tests.backup.operating import (
+    TIERED,
+    read,
+)
 from tests.commands import exit_code
 from tests.waiting import until
 

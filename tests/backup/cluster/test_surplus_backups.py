@@ -8,8 +8,13 @@ import pytest
 
 from penstock.backup.formats.backup_format import decode_manifest, encode_manifest, name_at, path_of
 from penstock.client import blocking
-from tests.backup.cluster.test_kept_backups import names, penstock, values, write  # noqa: F401  a fixture
 from tests.backup.cluster.test_tiered_topics import tiered_cluster
+from tests.backup.operating import (
+    names,
+    penstock,
+    values,
+    write,
+)
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
@@ -29,7 +34,7 @@ def add_earlier_backups(place, count):
         (place / path_of(copy.name)).write_bytes(encode_manifest(copy))
 
 
-def test_the_operator_hears_of_a_surplus_and_the_deleted_topic_comes_back(tmp_path, penstock):  # noqa: F811  a fixture
+def test_the_operator_hears_of_a_surplus_and_the_deleted_topic_comes_back(tmp_path):
     place = tmp_path / "main"
     with tiered_cluster(tmp_path / "nodes", "") as cluster, blocking.Admin(cluster.bootstrap) as admin:
         write(cluster, "orders", range(3)), write(cluster, "test", range(1))

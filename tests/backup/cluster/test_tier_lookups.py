@@ -17,7 +17,12 @@ from penstock.client import Admin, Producer, Timestamp, TopicPartition
 from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
 from tests.backup.bucket import error, serving
-from tests.backup.cluster.test_tiered_topics import BEGIN_MS, backup, local_start_reaches, tiered_cluster
+from tests.backup.cluster.test_tiered_topics import tiered_cluster
+from tests.backup.operating import (
+    BEGIN_MS,
+    backup,
+    local_start_reaches,
+)
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.test_offsets import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LAST_TIERED, found
 from tests.waiting import poll_until

@@ -3,7 +3,12 @@
 import pytest
 
 from penstock.protocol.reasons import Reason
-from tests.backup.cluster.test_tiered_topics import TIERED, backup, local_start_reaches, tiered_cluster
+from tests.backup.cluster.test_tiered_topics import tiered_cluster
+from tests.backup.operating import (
+    TIERED,
+    backup,
+    local_start_reaches,
+)
 from tests.cluster.keys.calling import Keys, refusal
 
 pytestmark = pytest.mark.nightly

@@ -20,52 +20,32 @@ from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
 from penstock.backup.restore.verify_job import VerifyJob
 from penstock.backup.tiers.catalog_writer import CatalogWriter
-from penstock.client import Admin, Producer, TopicPartition, blocking
-from tests.backup.cluster.test_backup import everything
-from tests.backup.cluster.test_tier_service import service
-from tests.backup.cluster.test_tiered_topics import TIERED, local_start_reaches, read, send, tiered_cluster
-from tests.commands import run_command
-from tests.waiting import poll_until
+from penstock.client import Producer, TopicPartition
+from tests.backup.operating import (
+    TIERED,
+    BlockingAdmin,
+    local_start_reaches,
+    names,
+    penstock,
+    read,
+    send,
+    values,
+    write,
+)
+from tests.backup.simulated.clusters import simulated_clusters
 
 pytestmark = pytest.mark.long
 
 SHIPPED = ("--keep", "3", "--keep-hours", "24", "--keep-days", "14")
 
 
-@pytest.fixture
-def penstock(capsys):
-    """Run `penstock backup`. Return its JSON document, with all that it has said under "said"."""
-
-    def command(cluster, *arguments, code=0):
-        where = () if cluster is None else ("-b", cluster.bootstrap)
-        done = run_command(capsys, "backup", *arguments, *where, "--format", "json", code=code)
-        return {**done.json, "said": done.err} if code == 0 else {"said": done.output}
-
-    return command
-
-
-def write(cluster, topic, values, config=None):
-    with blocking.Admin(cluster.bootstrap) as admin, blocking.Producer(cluster.bootstrap) as producer:
-        if topic not in {one.name for one in admin.list_topics()}:
-            admin.create_topic(topic, 1, 1, config or {})
-        for value in values:
-            producer.send(topic, b"%d" % value)
-
-
-def values(cluster, topic):
-    return [int(record[3]) for record in everything(cluster.bootstrap, topic)]
-
-
-def names(place):
-    return sorted(path.stem for path in place.glob("backups/*.json"))
-
-
-def test_a_new_cluster_replaces_the_backups_of_a_lost_one_only_once_it_is_restored(tmp_path, penstock):
+@simulated_clusters
+def test_a_new_cluster_replaces_the_backups_of_a_lost_one_only_once_it_is_restored(running, tmp_path):
     place = tmp_path / "main"
-    with tiered_cluster(tmp_path / "lost", "", name="production") as cluster:
+    with running() as cluster:
         write(cluster, "orders", range(1000))
         lost = [penstock(cluster, "create", place, "--keep", 3)["backup"] for _ in range(3)]
-    with tiered_cluster(tmp_path / "new", "", name="production") as cluster:
+    with running() as cluster:
         made = [penstock(cluster, "create", place, "--keep", 3) for _ in range(5)]
         assert names(place) == [*lost, *(one["backup"] for one in made[2:])]
         assert f"backup {lost[-1]} is the latest of another cluster" in made[-1]["said"]
@@ -79,13 +59,14 @@ def test_a_new_cluster_replaces_the_backups_of_a_lost_one_only_once_it_is_restor
         assert not penstock(None, "verify", place)["damaged"]
 
 
-def test_another_clusters_backups_go_after_a_take_over(tmp_path, penstock):
+@simulated_clusters
+def test_another_clusters_backups_go_after_a_take_over(running, tmp_path):
     place = tmp_path / "main"
-    with tiered_cluster(tmp_path / "lost", "", name="production") as cluster:
+    with running() as cluster:
         write(cluster, "orders", range(10))
         write(cluster, "ledger", range(10))
         lost = [penstock(cluster, "create", place, *some)["backup"] for some in ((), (), ("--topics", "orders"))]
-    with tiered_cluster(tmp_path / "new", place, name="production") as cluster:
+    with running(place) as cluster:
         write(cluster, "other", range(10), TIERED)
         own = [penstock(cluster, "create", place, "--keep", 2)["backup"] for _ in range(3)]
         assert names(place) == [*lost, *own[1:]]
@@ -96,10 +77,11 @@ def test_another_clusters_backups_go_after_a_take_over(tmp_path, penstock):
 
 
 @pytest.mark.parametrize("config", [{}, TIERED], ids=["plain", "tiered"])
-def test_what_is_deleted_trimmed_or_left_out_comes_back_runs_later(tmp_path, penstock, config):
+@simulated_clusters
+def test_what_is_deleted_trimmed_or_left_out_comes_back_runs_later(running, tmp_path, config):
     place = tmp_path / "main"
-    with tiered_cluster(tmp_path / "nodes", place) as cluster, blocking.Admin(cluster.bootstrap) as admin:
-        last = {}
+    with running(place) as cluster:
+        admin, last = BlockingAdmin(cluster), {}
         for topic in ("deleted", "trimmed", "omitted"):
             write(cluster, topic, range(100), config if topic != "omitted" else {})
         write(cluster, "other", [])
@@ -131,7 +113,7 @@ def test_what_is_deleted_trimmed_or_left_out_comes_back_runs_later(tmp_path, pen
         penstock(cluster, "restore", place, "--skip-existing")
 
 
-def test_a_time_is_refused_if_it_is_none_or_no_backup_is_before_it(tmp_path, penstock):
+def test_a_time_is_refused_if_it_is_none_or_no_backup_is_before_it(tmp_path):
     (tmp_path / "backups").mkdir()
     (tmp_path / "backups/2027-01-01T14-05-00.000Z.json").write_text("")
     said = penstock(None, "verify", tmp_path, "--before", "2027-01-01 15:00+01:00", code=1)["said"]
@@ -149,7 +131,8 @@ async def run_once(admin, place, kept, **options):
     return job
 
 
-async def test_rule_121_no_record_leaves_the_disks_for_a_folder_that_is_not_mounted(tmp_path, monkeypatch):
+@simulated_clusters
+async def test_rule_121_no_record_leaves_the_disks_for_a_folder_that_is_not_mounted(running, tmp_path, monkeypatch):
     place, share = tmp_path / "tier", tmp_path / "share"
 
     def unmount():
@@ -165,7 +148,7 @@ async def test_rule_121_no_record_leaves_the_disks_for_a_folder_that_is_not_moun
         unmount()
         return await finish(*arguments)
 
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with BackupAdmin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, {"remote_storage": True, "local_retention_bytes": 10**9})
             sent = await send(cluster, "t", "ab")
@@ -194,10 +177,11 @@ async def test_rule_121_no_record_leaves_the_disks_for_a_folder_that_is_not_moun
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("is_tiered", [False, True], ids=["plain", "tiered"])
-async def test_a_location_with_little_change_stays_below_three_times_its_data(tmp_path, is_tiered):
+@simulated_clusters
+async def test_a_location_with_little_change_stays_below_three_times_its_data(running, tmp_path, is_tiered):
     """Each run is an hour after the last, so all are kept."""
     place, rng = tmp_path / "main", random.Random(1)
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with BackupAdmin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
             await admin.create_topic("state", 4, 1, {"cleanup_policy": "compact"})
             await admin.create_topic("orders", 4, 1, TIERED if is_tiered else {})
@@ -220,30 +204,12 @@ async def test_a_location_with_little_change_stays_below_three_times_its_data(tm
             assert (await verify.run(), len(verify.backups)) == ([], 40)
 
 
-async def test_health_tells_of_a_service_that_fails_although_no_topic_is_tiered(tmp_path):
-    place = tmp_path / "mount" / "main"
-
-    async def warnings_become(expected):
-        async def is_so():
-            return {one.reason for one in (await admin.health()).warnings if "BACKUP" in one.reason} == expected
-
-        await poll_until(is_so)
-
-    with tiered_cluster(tmp_path / "nodes", "") as cluster:
-        async with Admin(cluster.bootstrap) as admin:
-            place.parent.write_text("")  # nothing can be written below a file
-            async with service(cluster, place):
-                await warnings_become({"BACKUP_FAILED"})
-                place.parent.unlink()
-                await warnings_become(set())
-                assert names(place)
-
-
 class KilledError(Exception):
     pass
 
 
-async def test_a_restore_that_is_killed_at_any_step_can_be_repeated_beside_the_service(tmp_path):
+@simulated_clusters
+async def test_a_restore_that_is_killed_at_any_step_can_be_repeated_beside_the_service(running, tmp_path):
     place, topics = tmp_path / "main", ("a", "b", "c")
 
     async def restore(admin, steps):
@@ -266,7 +232,7 @@ async def test_a_restore_that_is_killed_at_any_step_can_be_repeated_beside_the_s
         await job.run(manifest, RestoreOptions(), validate_only=False)
         return manifest.name, sorted(job.result.topics)
 
-    with tiered_cluster(tmp_path / "nodes", "") as cluster:
+    with running() as cluster:
         async with BackupAdmin(cluster.bootstrap) as admin, BackupAdmin(cluster.bootstrap) as restorer:
             for topic in topics:
                 await admin.create_topic(topic, 1, 1)

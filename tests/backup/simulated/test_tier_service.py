@@ -1,55 +1,32 @@
-"""The backup service of a location with tiers on real nodes: what goes on when a part fails, and what health says."""
+"""The backup service of a location with tiers: what goes on when a part fails, and what health says."""
 
 import asyncio
 import os
-import shutil
-import sys
-from contextlib import asynccontextmanager
 
 import pytest
 
 from penstock.backup.calls.cluster import BackupAdmin
-from penstock.backup.create.backup_job import BackupJob
-from penstock.backup.create.backup_run import PruneError, back_up
+from penstock.backup.create.backup_run import PruneError
 from penstock.backup.create.destination import BackupDestination
-from penstock.backup.create.prune_job import KeptBackups
 from penstock.backup.create.topic_saver import TopicSaver
 from penstock.backup.errors import BackupError
 from penstock.backup.locations.repository import BackupRepository
-from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.client import Admin, Producer, TopicPartition
 from penstock.client.errors import RequestTimeoutError, UnavailableError
 from penstock.protocol.reasons import Reason
-from tests.backup.cluster.test_tiered_topics import (
+from tests.backup.operating import (
     TIERED,
     backup,
     local_start_reaches,
+    names,
     read,
+    run,
     send,
-    tiered_cluster,
 )
+from tests.backup.simulated.clusters import simulated_clusters
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
-
-
-async def run(cluster, place, keep=1, prepare=lambda job: None):
-    """Do what one run of the service does. Return its job."""
-    async with BackupAdmin(cluster.bootstrap, timeout_ms=3_000) as admin:
-        prepare(job := BackupJob(admin, BackupRepository(str(place)), ByteRateLimiter(None), float))
-        await back_up(job, job.run(()), KeptBackups(keep), on_made=lambda _: None, on_failed=lambda: None)
-    return job
-
-
-@asynccontextmanager
-async def service(cluster, place):
-    command = [sys.executable, "-m", "penstock", "backup", "create", str(place), "--every", "1s", "--keep", "1"]
-    process = await asyncio.create_subprocess_exec(*command, "-b", cluster.bootstrap)
-    try:
-        yield
-    finally:
-        process.kill()
-        await process.wait()
 
 
 async def warnings(admin):
@@ -60,20 +37,18 @@ def everything(place):
     return b"".join(path.read_bytes() for path in place.rglob("*") if path.is_file())
 
 
-def manifests(place):
-    return sorted(path.stem for path in (place / "backups").glob("*.json"))
-
-
-async def test_rule_115_a_partition_without_a_replica_holds_up_no_other(tmp_path):
+@simulated_clusters
+async def test_rule_115_a_partition_without_a_replica_holds_up_no_other(running, tmp_path):
     place, late = tmp_path / "location", TopicPartition("t", 0)
-    with tiered_cluster(tmp_path / "nodes", place, nodes=3) as cluster:
+    with running(place, nodes=3) as cluster:
         async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
-            await admin.create_topic("t", assignments=[[1], [3]], config=TIERED)
+            kept, _, lost = cluster.node_ids
+            await admin.create_topic("t", assignments=[[kept], [lost]], config=TIERED)
             sent = await send(cluster, "t", ["early"])
             await (await producer.send("t", b"of the lost one", partition=1))
             await admin.alter_offsets("g", {late: 0})
             complete = (await run(cluster, place)).manifest.name
-            cluster.kill(3)
+            cluster.kill(lost)
 
             async def has_no_leader():
                 return (await admin.describe_topic("t")).partitions[1].leader is None
@@ -84,8 +59,8 @@ async def test_rule_115_a_partition_without_a_replica_holds_up_no_other(tmp_path
                 await admin.alter_offsets("g", {late: number + 1})
                 said = await backup(cluster, "create", place, "--keep", 1, "--timeout", 3, code=1)
                 assert "has nothing new of partition 1 of 't'" in said
-                await local_start_reaches(admin, "t", number, [1])
-            assert (manifests(place)[0], len(manifests(place))) == (complete, 3)
+                await local_start_reaches(admin, "t", number, [kept])
+            assert (names(place)[0], len(names(place))) == (complete, 3)
             assert await warnings(admin) == {"TIER_NOT_SAVED"}
 
             await admin.delete_topic("t")
@@ -94,10 +69,11 @@ async def test_rule_115_a_partition_without_a_replica_holds_up_no_other(tmp_path
             await run(cluster, place)
             assert await read(cluster, "t") == sent
             assert (await admin.list_offsets("t", "latest"))[1].offset == 1
-            assert (await warnings(admin), len(manifests(place))) == (set(), 1)
+            assert (await warnings(admin), len(names(place))) == (set(), 1)
 
 
-async def test_rule_115_groups_and_queues_that_cannot_be_read_stay_as_they_were(tmp_path):
+@simulated_clusters
+async def test_rule_115_groups_and_queues_that_cannot_be_read_stay_as_they_were(running, tmp_path):
     place, first = tmp_path / "location", TopicPartition("t", 0)
 
     def without_coordinators(job):
@@ -106,7 +82,7 @@ async def test_rule_115_groups_and_queues_that_cannot_be_read_stay_as_they_were(
 
         job.cluster.offsets_to_save = job.cluster.read_queue_state = fail
 
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with Admin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, TIERED)
             await admin.create_queue("q", ["t"], start="earliest")
@@ -123,8 +99,8 @@ async def test_rule_115_groups_and_queues_that_cannot_be_read_stay_as_they_were(
     assert (manifest.topics[0].partitions[0].end, manifest.is_restore_point) == (4, False)
 
 
-@pytest.mark.nightly
-async def test_rule_115_a_log_that_fails_while_it_is_read_keeps_what_it_had(tmp_path):
+@simulated_clusters
+async def test_rule_115_a_log_that_fails_while_it_is_read_keeps_what_it_had(running, tmp_path):
     def failing(job):
         reader = job.cluster.reader
 
@@ -135,7 +111,7 @@ async def test_rule_115_a_log_that_fails_while_it_is_read_keeps_what_it_had(tmp_
 
         job.cluster.reader = failing_reader
 
-    with tiered_cluster(tmp_path / "nodes", tmp_path / "location") as cluster:
+    with running(tmp_path / "location") as cluster:
         async with Admin(cluster.bootstrap) as admin:
             for name, config in {"in": TIERED, "out": {}}.items():
                 await admin.create_topic(name, 1, 1, config)
@@ -154,9 +130,12 @@ async def test_rule_115_a_log_that_fails_while_it_is_read_keeps_what_it_had(tmp_
                 await admin.delete_topic(place.name)
 
 
-async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells_what_does(tmp_path, monkeypatch):
+@simulated_clusters
+async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells_what_does(
+    running, tmp_path, monkeypatch
+):
     place = tmp_path / "location"
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with Admin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, TIERED)
             await admin.create_topic("status", 1, 1, {"retention_bytes": 10**9})
@@ -171,7 +150,7 @@ async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells
                 await send(cluster, "status", "ab")
                 assert "deleted while the backup ran" in str((await run(cluster, place)).progress.notes)
             monkeypatch.undo()
-            assert (len(manifests(place)), await warnings(admin)) == (1, set())
+            assert (len(names(place)), await warnings(admin)) == (1, set())
 
             def refusing(job):
                 async def refuse(_names):
@@ -185,13 +164,13 @@ async def test_records_that_expire_during_a_run_stop_no_pruning_and_health_tells
             (pin,) = place.glob("backups/*.lease")  # that run could not delete it, so it ends by its age
             os.utime(pin, (0, 0))
             await run(cluster, place)
-            assert (len(manifests(place)), await warnings(admin)) == (1, set())
+            assert (len(names(place)), await warnings(admin)) == (1, set())
 
 
-@pytest.mark.nightly
-async def test_small_news_of_all_topics_share_a_pack_and_deleted_ones_leave_it(tmp_path):
+@simulated_clusters
+async def test_small_news_of_all_topics_share_a_pack_and_deleted_ones_leave_it(running, tmp_path):
     place = tmp_path / "location"
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap, compression="none") as producer:
             for name, config in {"tiered": TIERED, "plain": {}, "gone": TIERED}.items():
                 await admin.create_topic(name, 20, 1, config)
@@ -213,30 +192,10 @@ async def test_small_news_of_all_topics_share_a_pack_and_deleted_ones_leave_it(t
             assert await read(cluster, "copy") == [(1, "keep plain")]
 
 
-@pytest.mark.nightly
-async def test_a_topic_that_is_larger_than_the_disks_comes_back_from_a_second_location(tmp_path):
-    first, second, third = (tmp_path / name for name in ("first", "second", "third"))
-    limits, sent = {"store_bytes": 64 << 20, "store_journal_bytes": 8 << 20, "store_ballast_bytes": 8 << 20}, []
-    with tiered_cluster(tmp_path / "old", first, **limits) as cluster:
-        async with Admin(cluster.bootstrap) as admin:
-            await admin.create_topic("t", 1, 1, TIERED)
-            for _ in range(5):
-                sent += await send(cluster, "t", [os.urandom(4).hex() for _ in range(40)], size=500_000)
-                await run(cluster, first)
-                await local_start_reaches(admin, "t", len(sent) - 1)
-            await run(cluster, second)
-    shutil.rmtree(first)
-    with tiered_cluster(tmp_path / "new", third, **limits) as cluster:
-        async with service(cluster, third):
-            await backup(cluster, "restore", second)
-        assert await read(cluster, "t") == sent
-        await run(cluster, third)
-        assert (await backup(cluster, "verify", third))["bytes"] > 100_000_000
-
-
-async def test_the_service_writes_a_damaged_object_again_if_the_cluster_has_its_content(tmp_path):
+@simulated_clusters
+async def test_the_service_writes_a_damaged_object_again_if_the_cluster_has_its_content(running, tmp_path):
     place = tmp_path / "location"
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
             for name, config in {
                 "t": {"remote_storage": True},
@@ -253,9 +212,10 @@ async def test_the_service_writes_a_damaged_object_again_if_the_cluster_has_its_
             assert (await backup(cluster, "verify", place))["damaged"] == []
 
 
-async def test_rule_93_what_follows_a_restore_stays_on_the_disks_until_a_backup_has_it(tmp_path, monkeypatch):
+@simulated_clusters
+async def test_rule_93_what_follows_a_restore_stays_on_the_disks_until_a_backup_has_it(running, tmp_path, monkeypatch):
     place = tmp_path / "location"
-    with tiered_cluster(tmp_path / "nodes", place) as cluster:
+    with running(place) as cluster:
         async with BackupAdmin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, TIERED | {"restoring": "a-backup"})
 
