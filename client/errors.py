@@ -45,7 +45,7 @@ class AccessDeniedError(PenstockError):
 
 
 class BufferFullError(PenstockError):
-    """The producer's memory is full. Wait for room, then send again."""
+    """The producer's memory is full. Call `wait_for_room`, then send again."""
 
 
 class ClientClosedError(PenstockError):

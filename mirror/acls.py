@@ -135,7 +135,7 @@ async def _copy(
     plan = plan_acls(found.acls, names, [topic.name for topic in await target.list_topics()], existing, later)
     plan = closed_to_anonymous(plan, existing, found.opening)
     new = [acl for acl in plan.acls if acl not in existing]
-    _check_room(existing, new)
+    _check_capacity(existing, new)
     notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
     if not validate_only:
         await _add(target, new)
@@ -145,7 +145,7 @@ async def _copy(
     return AclCopy(*counts, tuple(map(printable, notes)), tuple(map(acl_text, new)), plan.acls)
 
 
-def _check_room(existing: Collection[Acl], new: Collection[Acl]) -> None:
+def _check_capacity(existing: Collection[Acl], new: Collection[Acl]) -> None:
     if new and len(existing) + len(new) > MAX_ACLS:
         text = f"this cluster would have {len(existing) + len(new)} ACLs, the limit is {MAX_ACLS}"
         raise MirrorError(f"{text}: replace some at the source with prefixed ones, or mirror fewer topics")
@@ -212,7 +212,7 @@ class AclAdder:
         plan = plan_new_topics(self._found.acls, names, self._planned | existing)
         plan = closed_to_anonymous(plan, existing, self._found.opening)
         new = [acl for acl in plan.acls if acl not in existing]
-        _check_room(existing, new)
+        _check_capacity(existing, new)
         await _add(self._target, new)
         self._planned.update(new)
         for note in (*plan.notes, *(f"added the ACL that {acl_text(acl)}" for acl in new)) if new else ():
@@ -246,7 +246,7 @@ class DenialAdder:
         denials = [one for acl in found if acl.denies and not _problem(acl) for one in _for_certificates(acl)]
         existing = await self._target.list_acls() if lacking_denials(denials, (), names.items()) else []
         lacking = lacking_denials(denials, existing, names.items())
-        _check_room(existing, lacking)
+        _check_capacity(existing, lacking)
         await _add(self._target, lacking)
         for acl in lacking:
             self._tell(printable(kept_note(acl)))

@@ -83,8 +83,8 @@ class GroupOffsetFollower:
         if renews or self._tokens - tokens:  # then another process may have changed the offsets here
             self._here = TargetOffsets(self._target, self._groups)
         self._tokens, here = tokens, await self._here.read(topics)
-        groups, no_room_note = fitting(
-            await read_groups(self._source, self._groups, topics, here), here, self._here.room
+        groups, limit_note = fitting(
+            await read_groups(self._source, self._groups, topics, here), here, self._here.free_slots
         )
         changed = _changes(groups, here, renews=renews)
         self.moved = [one.group_id for one in groups if self._goes_on(one, here.get(one.group_id, {}))]
@@ -95,7 +95,7 @@ class GroupOffsetFollower:
         allowed = [_held_back(one, here.get(one.group_id, {}), safe_offsets, copies) for one in changed]
         errors = await self._copy(_changes(allowed, here, renews=renews), copies)
         refused = [f"group {name!r} is left out: {one.message}" for name, one in errors.items() if not may_pass(one)]
-        self.left_out = [*set_back(groups, here, copies), *filter(None, [no_room_note]), *sorted(refused)]
+        self.left_out = [*set_back(groups, here, copies), *filter(None, [limit_note]), *sorted(refused)]
         self.left_out += [f"offsets of group {group_id!r} are not copied: {RUNS_TWICE}" for group_id in self.moved]
         if not waits_for:
             self._waiting = None

@@ -50,7 +50,7 @@ class TargetOffsets:
     """The offsets that groups have here. Those of a group are read again after `forget`."""
 
     def __init__(self, target: MirrorTarget, selection: GroupSelection) -> None:
-        self.room = 0
+        self.free_slots = 0
         """How many more groups a copy may create, by the last read."""
         self._target = target
         self._selection = selection
@@ -59,7 +59,7 @@ class TargetOffsets:
     async def read(self, topics: Collection[TargetTopic]) -> dict[str, Offsets]:
         """Return each chosen group that exists here, with its offsets in these topics. Raises PenstockError."""
         listed = [one.group_id for one in await self._target.list_groups()]
-        self.room, chosen = COPIED_GROUPS - len(listed), list(filter(self._selection.wants, listed))
+        self.free_slots, chosen = COPIED_GROUPS - len(listed), list(filter(self._selection.wants, listed))
         self._known = {group_id: self._known[group_id] for group_id in chosen if group_id in self._known}
 
         async def read(group_id: str) -> None:
@@ -134,10 +134,10 @@ async def read_groups(
     return [by_id[group_id] for group_id in sorted(by_id)]
 
 
-def fitting(groups: Sequence[SourceGroup], here: Collection[str], room: int) -> tuple[list[SourceGroup], str]:
-    """Return the groups that are here or have room, running ones first, and a sentence about the others."""
+def fitting(groups: Sequence[SourceGroup], here: Collection[str], free_slots: int) -> tuple[list[SourceGroup], str]:
+    """Return the groups that are here or fit, running ones first, and a sentence about the others."""
     new = sorted((one for one in groups if one.group_id not in here), key=lambda one: not one.members)
-    extra = {one.group_id for one in new[max(0, room) :]}
+    extra = {one.group_id for one in new[max(0, free_slots) :]}
     text = (
         f"{len(extra):,} groups do not fit here, such as {min(extra, default='')!r}: a mirror leaves a tenth of the "
         f"{MAX_GROUPS:,} free. Choose groups with --group or --exclude-group, or delete some on both sides"

@@ -533,7 +533,7 @@ class PromotionJob:
         offsets, topics = TargetOffsets(self._target, self._options.groups), self._topics.values()
         here = await offsets.read(topics)
         source_groups = await read_groups(self._source, self._options.groups, topics, here, exact=True)
-        groups, limit_problem = fitting(source_groups, here, offsets.room)
+        groups, limit_problem = fitting(source_groups, here, offsets.free_slots)
         _refuse([limit_problem] if limit_problem else [])
         return groups, here
 

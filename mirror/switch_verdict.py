@@ -111,12 +111,12 @@ class SwitchJudge:
         users = [_short(user) for user in list(self._failing)[:NAMED]]
         remedy = _KAFKA_REMEDY if is_kafka else _REMEDIES[self._scope.follows_users]
         notes = [*self._failures(remedy), *([_KAFKA] if is_kafka else [*self._password_notes(), *self._doubts()])]
-        room = (MAX_COMPARISON_CHARACTERS - sum(map(len, users))) // max(1, len(notes))
+        most_characters = (MAX_COMPARISON_CHARACTERS - sum(map(len, users))) // max(1, len(notes))
         return pb.AccessComparison(
             verdict=pb.ACCESS_VERDICT_FAILS if self._failing else passed,
             user_count=len(self._failing),
             users=users,
-            notes=[_short(note, room) for note in notes],
+            notes=[_short(note, most_characters) for note in notes],
         )
 
     def _live_tokens(self, user: UserDescription | None) -> set[str]:

@@ -43,7 +43,7 @@ _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _ARENA_BYTES = 64 * 1024 * 1024
 _SIGACTION_BYTES = 256
-"""Room for a `struct sigaction` of any system. That of glibc has 152 bytes."""
+"""Enough bytes for a `struct sigaction` of any system. That of glibc has 152 bytes."""
 _PROC = Path("/proc")
 _STATE, _USER_TICKS, _SYSTEM_TICKS, _THREADS, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 0, 11, 12, 17, 19, 20, 21
 """The positions of fields in a process's `stat` after the program's name (proc_pid_stat(5))."""

@@ -306,7 +306,7 @@ class RaftNode:
         if self._thread is not None:
             await asyncio.to_thread(self._thread.join)
             self._thread = None
-            self._inbox.room.set()
+            self._inbox.may_read.set()
             await self._transport.stop()
         self._abandon_waiting("this node is stopping")
 
@@ -364,8 +364,8 @@ class RaftNode:
     def _turn(self, machine: RaftMachine, journal: RaftJournal) -> None:
         events = [self._events.popleft() for _ in range(len(self._events))]
         machine.round(events)
-        if not self._inbox.room.is_set() and len(self._events) < INBOX_MESSAGES:
-            self._on_loop(self._inbox.room.set)
+        if not self._inbox.may_read.is_set() and len(self._events) < INBOX_MESSAGES:
+            self._on_loop(self._inbox.may_read.set)
         self._publish(machine, journal)
 
     def _publish(self, machine: RaftMachine, journal: RaftJournal) -> None:
@@ -403,7 +403,7 @@ class RaftNode:
     def _deliver(self, events: list[Event]) -> None:
         self._events.extend(events)
         if len(self._events) >= INBOX_MESSAGES and isinstance(events[-1], ReceivedRaftMessage):
-            self._inbox.room.clear()
+            self._inbox.may_read.clear()
         self._wake.set()
 
     def _after_round(self, answers: list[tuple[asyncio.Future[tuple[object, int]], object, int]]) -> None:

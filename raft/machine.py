@@ -142,7 +142,7 @@ class _RaftCommandQueue(deque[tuple[bytes, Any]]):
     """The library's queue of commands, without its lock. Only the consensus thread uses it."""
 
     def put_nowait(self, item: tuple[bytes, Any]) -> None:
-        """Add a command, if there is room."""
+        """Add a command, if there is capacity."""
         if len(self) >= MAX_FORWARDED:
             raise queue.Full
         self.append(item)

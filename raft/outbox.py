@@ -40,7 +40,7 @@ class RaftMessageSender(Protocol):
         """Send (receiver, message) pairs. Never blocks. Messages are lost if the connection to the receiver breaks."""
         ...
 
-    def has_room(self, peer: int) -> bool:
+    def has_capacity(self, peer: int) -> bool:
         """Whether the queue to this peer, which has a limit, accepts another message."""
         ...
 
@@ -83,7 +83,7 @@ class RaftOutbox(Transport):  # type: ignore[misc]  # the library has no types
 
     def send(self, node: PeerNode, message: Message) -> bool:
         """Queue a message for the end of the round. Return False if it cannot be sent."""
-        if node in self._nodes and self._wire.has_room(node):
+        if node in self._nodes and self._wire.has_capacity(node):
             if message["type"] in _ASKS_FOR_VOTE:
                 message["journal_id"] = self.name_journal(node)
             self._pending.append((node, message))

@@ -101,7 +101,7 @@ class PeerSendQueue:
         self._written = 0  # bytes; changed by the event loop only
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether another message may be queued."""
         return self._posted - self._written < QUEUE_BYTES
 
@@ -175,12 +175,12 @@ class StreamIdleTimer:
 
 
 class RaftInbox:
-    """The queue of received events for the consensus thread. `room` is cleared while reading should pause."""
+    """The queue of received events for the consensus thread. `may_read` is cleared while reading should pause."""
 
     def __init__(self, deliver: Callable[[list[Event]], None]) -> None:
         self.deliver = deliver
-        self.room = asyncio.Event()
-        self.room.set()
+        self.may_read = asyncio.Event()
+        self.may_read.set()
 
 
 @dataclass(eq=False)
@@ -322,7 +322,7 @@ class OutboundPeerStream:
 class RaftTransport:
     """All Raft streams of this node, inbound and outbound.
 
-    Implements RaftMessageSender: the machine calls `post`, `has_room`, `set_voters` on its own thread.
+    Implements RaftMessageSender: the machine calls `post`, `has_capacity`, `set_voters` on its own thread.
     """
 
     def __init__(
@@ -372,10 +372,10 @@ class RaftTransport:
                     encoded.append((queue, part, size))
         self._call(self._put, encoded)
 
-    def has_room(self, peer: int) -> bool:
+    def has_capacity(self, peer: int) -> bool:
         """Whether the queue to this peer accepts another message."""
         queue = self._queues.get(peer)
-        return queue is not None and queue.has_room
+        return queue is not None and queue.has_capacity
 
     def set_voters(self, addresses: dict[int, str]) -> None:
         """Keep streams to these nodes from now on, and to no others."""
@@ -544,7 +544,7 @@ class RaftTransport:
         return self._links[peer].channel if peer in self._links else None
 
     async def take(self, peer: int, greeting: PeerHandshake, batch: Batch) -> None:
-        """Pass a peer's messages to the machine. Returns when there is room for more.
+        """Pass a peer's messages to the machine. Returns when there is capacity for more.
 
         Raises HandshakeError if, by what this node knows now, the peer's identity does not entitle it to send them.
         """
@@ -555,7 +555,7 @@ class RaftTransport:
         greeting.question, greeting.claim.answered = batch.question, max(greeting.claim.answered, batch.answer)
         if records := list(greeting.assembler.assemble(batch.messages)):
             self._inbox.deliver([ReceivedRaftMessage(peer, messages.decode(record)) for record in records])
-            await self._inbox.room.wait()
+            await self._inbox.may_read.wait()
 
     async def serve(self, context: Any) -> None:
         """Serve a stream that a peer opened."""

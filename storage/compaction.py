@@ -57,7 +57,8 @@ from penstock.storage.types import APPEND_TIME, LogBatch, LogState
 # crowd one bucket of the table. Among a thousand million keys, two have the same digest with a chance of 10^-21.
 #
 # The table has no Python object for each entry: the digests are in one buffer, in buckets, and the offsets in another
-# one. An entry is in the first bucket with room, from the one that its digest selects. Entries are never removed.
+# one. An entry is in the first bucket with a free slot, from the one that its digest selects. Entries are never
+# removed.
 
 SALT_BYTES = blake2b.SALT_SIZE
 DIGEST_BYTES = 16
@@ -70,11 +71,11 @@ _BUCKET_BYTES = BUCKET_SLOTS * DIGEST_BYTES
 
 
 class OffsetMap:
-    """A hash table from key to offset, with room for `capacity` keys. `salt`: at most SALT_BYTES."""
+    """A hash table from key to offset, which holds `capacity` keys. `salt`: at most SALT_BYTES."""
 
     def __init__(self, capacity: int, salt: bytes) -> None:
         self.capacity = capacity
-        self._buckets = capacity // BUCKET_KEYS + 1  # so there is always one with room
+        self._buckets = capacity // BUCKET_KEYS + 1  # so there is always one with a free slot
         self._digests = bytearray(self._buckets * _BUCKET_BYTES)
         self._offsets = array("q", [-1]) * (self._buckets * BUCKET_SLOTS)
         """The offset in each slot, or -1 if the slot is free."""
@@ -86,7 +87,7 @@ class OffsetMap:
         return self._size
 
     def put_all(self, keys: list[bytes], offsets: Iterable[int]) -> bool:
-        """Store each key's offset, in order. Return False, and store nothing, if there is no room for the new keys."""
+        """Store each key's offset, in order. Return False, and store nothing, if the new keys do not fit."""
         digests, free_slots = self._digests_of(keys), self.capacity - self._size
         if len(digests) > free_slots and sum(self._offsets[self._slot(each)] < 0 for each in set(digests)) > free_slots:
             return False

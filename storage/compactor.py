@@ -54,7 +54,7 @@ class ReadOnlyEnvironment:
 
     def __init__(self, path: Path) -> None:
         self.segments = SegmentFiles(path / SEGMENTS)
-        # The map leaves room for growth, because the node goes on writing.
+        # The map allows for growth, because the node goes on writing.
         map_bytes = 2 * (path / DATA_FILE).stat().st_size + _system.address_space_share(MAP_BYTES)
         self._lmdb = lmdb.open(
             str(path), map_size=map_bytes, max_dbs=len(layout.DATABASES), readonly=True, create=False, readahead=False

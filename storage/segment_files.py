@@ -94,7 +94,7 @@ class SegmentFiles:
         try:
             if self._free_bytes() < size:
                 raise SegmentRefusedError(f"the file system of {self.path} is full")
-            # The last argument is the size of LMDB's map, with room for each block's partly filled pages.
+            # The last argument is the size of LMDB's map, with a margin for each block's partly filled pages.
             self._append(segment, length, blocks, length + size + 4 * _LARGEST_PAGE * len(blocks))
             if not length:
                 sync_directory(self.path)

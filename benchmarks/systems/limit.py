@@ -153,7 +153,7 @@ async def _records(client: Client, workload: Workload, count: int) -> None:
     send = client.send
     for _ in range(count):
         if send(value, on_record):
-            await (asyncio.sleep(0) if client.has_room else client.room())
+            await (asyncio.sleep(0) if client.has_capacity else client.wait_for_capacity())
     await client.flush()
     _check(answered, count)
 
@@ -173,7 +173,7 @@ async def _opaque(bootstrap: str, workload: Workload) -> Load:
         answered, batches = 0, -(-records // per_batch)
         for number in range(batches):
             client.send_batch(number % workload.partitions, content, per_batch)
-            await (asyncio.sleep(0) if client.has_room else client.room())
+            await (asyncio.sleep(0) if client.has_capacity else client.wait_for_capacity())
         await client.flush()
         _check(answered, batches * per_batch)
         return answered
@@ -217,8 +217,8 @@ async def _paced(client: Client, pace: Pace, on_record: Callable[[int, int, int]
         for number in numbers:
             partition = pace.partition_of(number)
             client.send_to(turn % partitions if partition is None else partition, value, partial(on_record, number))
-        if not client.has_room:
-            await client.room()
+        if not client.has_capacity:
+            await client.wait_for_capacity()
 
 
 async def _series(bootstrap: str, workload: Workload) -> Load:

@@ -58,7 +58,7 @@ class Lane:
         self.partition = partition
         self.open: Batch | None = None
         self.is_due = False
-        """The open batch is to be sent as soon as the window has room."""
+        """The open batch is to be sent as soon as the window has capacity."""
         self.closed: deque[Batch] = deque()
         self.in_flight = 0
 
@@ -105,7 +105,7 @@ class Client:
         self._open: dict[Lane, None] = {}
         """Lanes with a batch that is still waiting for more records, the oldest first."""
         self._timer: asyncio.TimerHandle | None = None
-        self._room: asyncio.Future[None] | None = None
+        self._waiter: asyncio.Future[None] | None = None
         self._sticky = 0
 
     async def __aenter__(self) -> Self:
@@ -119,7 +119,7 @@ class Client:
             await link.close()
 
     def send(self, value: bytes, waiter: OnRecord) -> bool:
-        """Add a record to the present partition. True if a batch is full: the caller should then await `room`."""
+        """Add a record to the present partition. True if a batch is full: then await `wait_for_capacity`."""
         lane = self.lanes[self._sticky]
         size = len(value) + RECORD_OVERHEAD
         batch = lane.open
@@ -161,11 +161,11 @@ class Client:
         self._pump(lane)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether more records can be sent."""
         return self._used < BUFFER_BYTES
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until at most three quarters of the memory are used."""
         await self._below(BUFFER_BYTES * 3 // 4)
 
@@ -180,10 +180,10 @@ class Client:
         while self._used > used:
             for link in self._links:
                 link.check()
-            self._room = self._loop.create_future()
-            self._room_at = used
+            self._waiter = self._loop.create_future()
+            self._wake_at = used
             async with asyncio.timeout(60):
-                await self._room
+                await self._waiter
 
     def _begin(self, lane: Lane) -> Batch:
         batch = lane.open = Batch(lane)
@@ -250,10 +250,10 @@ class Client:
                 on_batch(partition, offset, batch.count)
             for record_offset, waiter in enumerate(batch.waiters, offset):
                 waiter(partition, record_offset)
-        if self._room is not None and self._used <= self._room_at:
-            if not self._room.done():
-                self._room.set_result(None)
-            self._room = None
+        if self._waiter is not None and self._used <= self._wake_at:
+            if not self._waiter.done():
+                self._waiter.set_result(None)
+            self._waiter = None
 
 
 class Reader:

@@ -46,7 +46,7 @@ class PartitionLog:
         return len(self.values)
 
     def grow(self, length: int) -> bool:
-        """Make room for offsets below `length`. False if that is too far."""
+        """Grow to hold the offsets below `length`. False if that is too far."""
         more = length - len(self.values)
         if more > FARTHEST:
             return False

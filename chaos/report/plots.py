@@ -31,8 +31,8 @@ ACKED, UNKNOWN, FAILED = "#5b9bd5", "#f0a30a", "#c0392b"
 HIT, NOT_HIT = "#8e6bbf", "#9aa0a6"
 INK = "#222222"
 
-USUAL_SHARE, ROOM = 0.95, 1.6
-"""The axis of a rate ends at ROOM times the value that this share of the bins does not exceed."""
+USUAL_SHARE, AXIS_FACTOR = 0.95, 1.6
+"""The axis of a rate ends at AXIS_FACTOR times the value that this share of the bins does not exceed."""
 
 _STYLE: Any = {
     "svg.hashsalt": "penstock",
@@ -176,7 +176,7 @@ def _reading(axes: Axes, series: Json, queues: Sequence[Json]) -> None:
 def _limit(axes: Axes, rates: Sequence[float]) -> None:
     """Limit the axis, so that rare bursts do not flatten the rest. Show the highest value as text."""
     highest = max(rates)
-    usual = sorted(rates)[int(len(rates) * USUAL_SHARE)] * ROOM
+    usual = sorted(rates)[int(len(rates) * USUAL_SHARE)] * AXIS_FACTOR
     axes.set_ylim(0, min(highest, usual) * 1.05 or 1)
     if 0 < usual < highest:
         caption = f"highest: {highest:,.0f} / s"

@@ -8,7 +8,7 @@ call, or a short program that ends at its first error. It ends as `ok` or, after
 
 | field | meaning |
 | --- | --- |
-| role | `work`: of `shop`. `excess`: of `ads`, which may fail. `remedy`: of `ads`, which makes room at its limits |
+| role | `work`: of `shop`. `excess`: of `ads`, which may fail. `remedy`: of `ads`, which cleans up at its limits |
 | what | the name of the program |
 | topic, value | if it writes a record of `shop` |
 | key, amount | if it adds to the usage of a quota. Bytes count once for each replica |

@@ -1,4 +1,4 @@
-"""The programs of the careless team: its excesses, which never give up, and the remedies with which it makes room."""
+"""The programs of the careless team: its excesses, which never give up, and the remedies with which it cleans up."""
 
 import asyncio
 import itertools
@@ -52,7 +52,7 @@ Grow = Callable[[str], Awaitable[object]]
 
 
 class Ads(Team):
-    """The careless team. Call `prepare` and `leave_open`, `run` until it is cancelled, and then `make_room`."""
+    """The careless team. Call `prepare` and `leave_open`, `run` until it is cancelled, and then `clean_up`."""
 
     def __init__(self, common: Common, access: Access, options: TeamOptions) -> None:
         super().__init__(common, ADS, access, options)
@@ -238,7 +238,7 @@ class Ads(Team):
 
     # ---- remedies
 
-    async def make_room(self) -> None:
+    async def clean_up(self) -> None:
         """Do what must work at the limits, then delete things, and grow again. All with the team's own rights."""
         self._kafka.purge()
         await self._remedies(

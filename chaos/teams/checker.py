@@ -183,6 +183,6 @@ def _reasons(run: _Run) -> Iterator[str]:
         if undone := [what for what in run.teams["errands"] if what not in done]:
             yield f"while the careless team was at its limits, the other did not do {', '.join(undone)}"
     if not run.of(REMEDY):
-        yield "the careless team has not tried to make room"
+        yield "the careless team has not tried to clean up"
     if "end" not in run.phases:
         yield "the run has not come to its end"

@@ -169,7 +169,7 @@ class Shop(Team):
             await self.admin.delete_group(name)
 
     async def _new_queue(self, name: str) -> None:
-        """Hold several jobs at once: a queue is left one open job even when the node has no room."""
+        """Hold several jobs at once: a queue is left one open job even when the node is at its limit."""
         async with self.consumer(PRICES, queue=name, lease_ms=2 * self.deadline_ms) as worker:
             jobs: list[Any] = []
             while len(jobs) < PRICE_COUNT:

@@ -2,7 +2,7 @@
 
 Each team gets the ACLs of docs/operations/start.md and a token, and `ads` its quotas. The spare node gets a topic of
 `ads`, and is stopped. Then `shop` works and `ads` commits its excesses, until the faults are over, `ads` is at all its
-limits, and `shop` has done each errand after that. `ads` makes room, the node returns, and everything is read.
+limits, and `shop` has done each errand after that. `ads` cleans up, the node returns, and everything is read.
 """
 
 import asyncio
@@ -114,7 +114,7 @@ class TeamSteps:
                 await self._until(f"{SHOP} has done each errand", lambda: shop.has_worked_since(since_s))
                 self._phase("healing")
                 await careless.stop(0)
-                await ads.make_room()
+                await ads.clean_up()
                 await self._bed.cluster.do(Action.START, self._spare)
             finally:
                 await careless.cancel()

@@ -110,11 +110,11 @@ _MIN_BAR_WIDTH = 8
 _MAX_BAR_WIDTH = 40
 
 
-def bars(shares: Sequence[float], room: int, *, ascii_only: bool) -> list[str]:
-    """Return a bar for each share, up to `room` characters long. The longest is that of the largest share."""
-    room = max(_MIN_BAR_WIDTH, min(_MAX_BAR_WIDTH, room))
+def bars(shares: Sequence[float], width: int, *, ascii_only: bool) -> list[str]:
+    """Return a bar for each share, up to `width` characters long. The longest is that of the largest share."""
+    width = max(_MIN_BAR_WIDTH, min(_MAX_BAR_WIDTH, width))
     most = max(shares, default=0) or 1
-    return [_bar(share / most * room, ascii_only=ascii_only) for share in shares]
+    return [_bar(share / most * width, ascii_only=ascii_only) for share in shares]
 
 
 def _bar(length: float, *, ascii_only: bool) -> str:

@@ -222,7 +222,7 @@ class ConsoleProducer:
                 raise InputStoppedError(text, self.tally.first_failed)
 
     def _send_some(self, producer: Producer, entries: Sequence[InputRecord]) -> int:
-        """Send records while there is room. Return how many were sent."""
+        """Send records while the producer has capacity. Return how many were sent."""
         tally, topic, named = self.tally, self._target.topic, self._target.partition
         deliver, sent_before = tally.deliver, tally.sent
         for line, key, value, headers, partition, timestamp_ms, _ in entries:

@@ -404,7 +404,7 @@ class _Balance:
         self._even_out(range(len(self.placed)), self._load, inf)
 
     def move_heavy_replicas(self) -> None:
-        """Give replicas that weigh more than the tolerance to the emptiest node, before light ones take its room."""
+        """Give replicas that weigh more than the tolerance to the emptiest node, before light ones take its share."""
         weights, margin = self._load.weights, self._tolerance * self._load.average()
         heavy = [index for index, one in enumerate(self.placed) if one.weight > margin]
         for _ in range(MAX_MOVES):
@@ -569,12 +569,12 @@ class _Balance:
         """Return the partition whose move leaves the smallest gap."""
         return min(indexes, key=lambda index: abs(gap - 2 * self.placed[index].weight))
 
-    def _fitting(self, offered: Iterable[int], room: float) -> list[int]:
-        """Return those of the offered partitions, in order, whose weights together fit into `room`."""
+    def _fitting(self, offered: Iterable[int], weight_left: float) -> list[int]:
+        """Return those of the offered partitions, in order, whose weights together fit into `weight_left`."""
         chosen = []
         for index in offered:
-            if self.placed[index].weight <= room:
-                room -= self.placed[index].weight
+            if self.placed[index].weight <= weight_left:
+                weight_left -= self.placed[index].weight
                 chosen.append(index)
         return chosen
 

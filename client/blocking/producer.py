@@ -112,7 +112,7 @@ class Transaction[V = bytes, K = bytes](BlockingRecordSender[V, K]):
             super()._hand_over_late(record)  # raises
         with self._changed:
             if self._drain_due:  # the record comes after those in the queue
-                if not self._has_room():
+                if not self._has_capacity():
                     raise self._full(in_callback=True)
                 outputs = outputs_here(self._inner._handle, record[0])
                 outputs.pending += 1

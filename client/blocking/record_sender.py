@@ -82,7 +82,7 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
 
     def _clear(self) -> None:
         self._changed = shared_condition()
-        """Guards the queue, `_handed`. It is notified when there is room again, or records are refused from now on."""
+        """Guards the queue, `_handed`. It is notified when it has capacity again, or refuses records from now on."""
         self._futures = FutureCompleter()
         self._handed: deque[QueuedRecord] = deque()
         self._handed_bytes = 0
@@ -201,7 +201,7 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
         request_id: str | None = None,
         on_delivery: OnDelivery | None = None,
     ) -> None:
-        """Send a record without waiting. Raises BufferFullError when there is no room: then use `wait_for_room`.
+        """Send a record without waiting. Raises BufferFullError when there is no capacity: then use `wait_for_room`.
 
         `on_delivery` is called on the background thread. It also gets the errors of an invalid record, except
         TypeError, which is raised at once. Without it, the next flush raises them.
@@ -217,7 +217,7 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
         self._hand_over((topic, value, key, headers, stamp, partition, request_id, waiter), wait=False)
 
     def send_many_nowait(self, topic: str, values: Sequence[V], *, partition: int | None = None) -> int:
-        """Send many records without keys, in order. Return how many were taken: fewer if there is no room.
+        """Send many records without keys, in order. Return how many were taken: fewer if there is no capacity.
 
         The next flush raises the error of an invalid record, except TypeError, which is raised at once.
         """
@@ -233,14 +233,14 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
         return len(values)
 
     def wait_for_room(self) -> None:
-        """Wait until send_nowait has room again, and while nodes ask the producer to slow down."""
+        """Wait until send_nowait has capacity again, and while nodes ask the producer to slow down."""
         if self._thread is None:
             self._begin()
         self._slow_down()
         with self._changed:
-            if not self._has_room() and self._refusal is None:
+            if not self._has_capacity() and self._refusal is None:
                 EventLoopThread.check_here()
-            self._changed.wait_for(lambda: self._has_room() or self._refusal is not None)
+            self._changed.wait_for(lambda: self._has_capacity() or self._refusal is not None)
             if self._refusal is not None:
                 raise self._refusal
 
@@ -294,7 +294,7 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
         if type(waiter) is _Setter:
             outputs.last_future = weakref.ref(waiter.future)
         with self._changed:
-            while self._refusal is None and (  # as in _has_room: this saves a call for each record
+            while self._refusal is None and (  # as in _has_capacity: this saves a call for each record
                 self._handed_bytes >= HANDOVER_BYTES or len(self._handed) >= HANDOVER_RECORDS
             ):
                 in_callback = EventLoopThread.is_here()
@@ -385,9 +385,9 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
         which = ", which runs this callback" if in_callback else ""
         return BufferFullError(Reason.OVERLOADED, f"{len(self._handed)} records wait for the background thread{which}")
 
-    def _has_room(self) -> bool:
-        has_room = len(self._handed) < HANDOVER_RECORDS and self._handed_bytes < HANDOVER_BYTES
-        return has_room and not self._registering
+    def _has_capacity(self) -> bool:
+        has_capacity = len(self._handed) < HANDOVER_RECORDS and self._handed_bytes < HANDOVER_BYTES
+        return has_capacity and not self._registering
 
     def _begin_drain(self) -> None:
         """Start to empty the queue, on the event loop. There is one task as long as the queue has records."""
@@ -442,7 +442,7 @@ class BlockingRecordSender[V = bytes, K = bytes](BlockingClient):
                     _LOG.exception("a record of topic %s lingers although its caller waits", topic)
 
     async def _take_over(self, record: CheckedRecord, outputs: Outputs) -> None:
-        """Give one record to the asyncio producer, waiting for room. If it is refused, its callback gets the error."""
+        """Give one record to the asyncio producer, waiting for memory. A refusal goes to its callback."""
         topic, value, key, headers, stamp, partition, request_id, waiter = record
         inner = self._inner
         while True:

@@ -124,7 +124,7 @@ def _records(cluster: Cluster, partition: TopicPartition, start: int, end: int) 
 
 
 def _drop(cluster: Cluster, name: str, jobs: list[tuple[str, int, int]]) -> int:
-    """Drop jobs, whose offsets ascend. Only an open job can be dropped, and each one makes room for a later one."""
+    """Drop jobs, whose offsets ascend. Only an open job can be dropped, and each one frees a slot for a later one."""
     dropped, unreached = 0, 0
     for first in range(0, len(jobs), MAX_SETTLEMENTS):
         left, changed = jobs[first : first + MAX_SETTLEMENTS], 1

@@ -135,7 +135,7 @@ class Feed:
             self._readers.call_soon(reader.end_watch)
 
     def attend(self) -> None:
-        """Count as a worker of the queue, also without room for its jobs. A purge depends on that."""
+        """Count as a worker of the queue, also without a free slot for its jobs. A purge depends on that."""
         if time.monotonic() >= self._attend_s:
             self._attend_s = time.monotonic() + ATTEND_S
             self._readers.call_soon(self.open().attend)
@@ -153,9 +153,9 @@ class Feed:
         return taken
 
     @property
-    def awaits_room(self) -> bool:
+    def awaits_idle(self) -> bool:
         """Whether the queue's next job is in its last delivery, and waits for the channel's other jobs to end."""
-        return self._reader is not None and self._reader.awaits_room
+        return self._reader is not None and self._reader.awaits_idle
 
     def renew(self, held_since: Callable[[float], Iterable[Taken]]) -> None:
         """Extend the leases that are too old for the client to do it. `held_since` lists those held at a time."""

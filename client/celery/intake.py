@@ -1,4 +1,4 @@
-"""The threads around a channel's `Prefetch`: one for each queue, which takes jobs while there is room.
+"""The threads around a channel's `Prefetch`: one for each queue, which takes jobs while there are free slots.
 
 Invariant: `Prefetch` is used only under the lock, and nobody waits for the cluster under it.
 """
@@ -184,7 +184,7 @@ class Intake:
 
     def _turn(self, feed: Feed) -> None:
         try:
-            if self._await_room(feed.queue):
+            if self._await_free_slot(feed.queue):
                 feed.open()
                 self._fill(feed)
                 self._warn(feed)
@@ -208,7 +208,7 @@ class Intake:
             feed.close()
         self._closed.wait(RETRY_S)
 
-    def _await_room(self, queue: str) -> bool:
+    def _await_free_slot(self, queue: str) -> bool:
         """Return whether to take jobs, or False after a while."""
         with self._changed:
             self._put_back_unwanted(queue)
@@ -251,7 +251,7 @@ class Intake:
             self._wake()
 
     def _warn(self, feed: Feed) -> None:
-        if feed.awaits_room and time.monotonic() >= self._next_warning_s.get(feed.queue, 0):
+        if feed.awaits_idle and time.monotonic() >= self._next_warning_s.get(feed.queue, 0):
             self._next_warning_s[feed.queue] = time.monotonic() + REPEAT_S
             LOG.warning(_WAITS, feed.queue, shlex.quote(feed.queue))
         if not self._closed.is_set():

@@ -5,7 +5,7 @@ and the lower one wins. A queue shows the priority of its next job only by givin
 the best of Redis's steps. So:
 
 - A job is handed out, and a queue is asked, only when no other queue may have a job of a lower rank.
-- An empty queue is always being asked, also without room. So it is known to be empty without a wait.
+- An empty queue is always being asked, also without a free slot. So it is known to be empty without a wait.
 - Queues are compared by one job of each. One that loses goes back after SURPLUS_S, since it hides those behind it.
 """
 
@@ -68,7 +68,7 @@ class OrderedPrefetch[T](Prefetch[T]):
         if state.is_empty:
             return count
         rivals = list(self._ranks_beside(queue))
-        if not self._room() or any(rank < (0, state.place) for rank in rivals):
+        if not self._free_slots() or any(rank < (0, state.place) for rank in rivals):
             return 0
         return 1 if rivals and not state.is_at_top else count
 
@@ -102,7 +102,7 @@ class OrderedPrefetch[T](Prefetch[T]):
     def hand_out(self, now_s: float) -> Held[T] | None:
         """See Prefetch."""
         best = min(self._firsts().values(), key=self._rank, default=None)
-        if best is None or not self._room() or self._loses(best):
+        if best is None or not self._free_slots() or self._loses(best):
             return None
         self._ready.remove(best)
         best.handed_s = now_s
@@ -112,20 +112,20 @@ class OrderedPrefetch[T](Prefetch[T]):
         return best
 
     def remove_unwanted(self, queue: str, now_s: float) -> list[Held[T]]:
-        """See Prefetch. A job that loses to another queue has no room."""
+        """See Prefetch. A job that loses to another queue has no slot."""
         ready = [one for one in self._ready if one.queue == queue]
         if ready and queue in self.consumed:
-            room = self._room()
+            free_slots = self._free_slots()
             ready = [
                 one
-                for one in ready[0 if self._loses(ready[0]) else room :]
-                if now_s >= one.arrived_s + SURPLUS_S or (one.is_unasked and not room)
+                for one in ready[0 if self._loses(ready[0]) else free_slots :]
+                if now_s >= one.arrived_s + SURPLUS_S or (one.is_unasked and not free_slots)
             ]
         for one in ready:
             self.remove(one.tag)
         return ready
 
-    def _room(self) -> int:
+    def _free_slots(self) -> int:
         """Return how many more jobs may be handed out."""
         return max(0, self.limit - len(self.held) + len(self._ready)) if self.limit else MAX_READY
 

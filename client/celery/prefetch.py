@@ -2,8 +2,8 @@
 
 A job is *ready* from its arrival until it is handed out, and *held* until it is settled.
 
-Invariant: a queue is asked only for as many jobs as the prefetch limit leaves room for. Several queues are asked at
-once, so more may come. Those go back if no room appears soon, since another worker may be idle.
+Invariant: a queue is asked only for as many jobs as the prefetch limit has free slots for. Several queues are asked at
+once, so more may come. Those go back if no slot is free soon, since another worker may be idle.
 `OrderedPrefetch` takes the place of `Prefetch` if the program prefers some queues or priorities to others.
 """
 
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 MAX_READY = 100
 """The most jobs that are asked for beyond those that were handed out, whatever the prefetch limit allows."""
 SURPLUS_S = 1.0
-"""How long a job beyond the prefetch limit waits for room."""
+"""How long a job beyond the prefetch limit waits for a slot."""
 
 
 @dataclass(eq=False, slots=True)
@@ -27,7 +27,7 @@ class Held[T]:
     handed_s: float | None = None
     priority: int = 0
     is_unasked: bool = False
-    """The channel had no room when it asked for the job. Such a job does not wait for room."""
+    """The channel had no free slot when it asked for the job. Such a job does not wait for a slot."""
 
 
 class Prefetch[T]:
@@ -48,7 +48,7 @@ class Prefetch[T]:
 
     @property
     def is_full(self) -> bool:
-        """Whether the limit leaves no room for another job."""
+        """Whether the limit leaves no slot for another job."""
         return 0 < self.limit <= len(self.held)
 
     def consume(self, queue: str) -> None:
@@ -59,8 +59,8 @@ class Prefetch[T]:
         """Return for how many jobs to ask a queue now."""
         if queue not in self.consumed:
             return 0
-        room = MAX_READY - len(self._ready)
-        return max(0, min(room, self.limit - len(self.held)) if self.limit else room)
+        free_slots = MAX_READY - len(self._ready)
+        return max(0, min(free_slots, self.limit - len(self.held)) if self.limit else free_slots)
 
     def on_asking(self, queue: str, now_s: float, wait_s: float) -> float:  # noqa: ARG002 - for OrderedPrefetch
         """Note that a queue is being asked. Return how long it may wait for jobs, if `wait_s` is usual."""
@@ -96,11 +96,11 @@ class Prefetch[T]:
         return one
 
     def remove_unwanted(self, queue: str, now_s: float) -> list[Held[T]]:
-        """Forget and return a queue's ready jobs that have no consumer, or have waited for room in vain."""
+        """Forget and return a queue's ready jobs that have no consumer, or have waited for a slot in vain."""
         ready = list(self._ready)
         if queue in self.consumed:
-            room = max(0, self.limit - len(self.held) + len(ready)) if self.limit else len(ready)
-            ready = [one for one in ready[room:] if one.is_unasked or now_s >= one.arrived_s + SURPLUS_S]
+            free_slots = max(0, self.limit - len(self.held) + len(ready)) if self.limit else len(ready)
+            ready = [one for one in ready[free_slots:] if one.is_unasked or now_s >= one.arrived_s + SURPLUS_S]
         unwanted = [one for one in ready if one.queue == queue]
         for one in unwanted:
             self.remove(one.tag)

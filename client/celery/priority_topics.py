@@ -213,7 +213,7 @@ class PriorityTopics:
             raise PenstockError(Reason.QUEUE_LIMIT, f"the queue has not begun to read topic {topic!r}")
 
     def _check_quota(self, topic: str, topics: set[str]) -> None:
-        """Refuse a topic that would take the room of those without which the program stops."""
+        """Refuse a topic that would take the quota of those without which the program stops."""
         settings = self._cluster.settings
         for quota in self._cluster.admin.list_prefix_quotas():
             if quota.key == "partitions" and topic.startswith(quota.prefix):

@@ -142,7 +142,7 @@ class Revocations:
         return True
 
     def _make_topic(self) -> bool:
-        """Create the topic if it is missing and the team's quotas leave room. Return whether it exists."""
+        """Create the topic if it is missing and the team's quotas allow it. Return whether it exists."""
         admin, size = self._cluster.admin, TOPIC_BYTES
         with suppress(UnknownTopicError):
             admin.describe_topic(self._topic)

@@ -19,7 +19,7 @@ RECORD_NAMES = 1_000
 """The most names in one record."""
 BUCKETS = 4_096
 BUCKET_ENTRIES = 350
-"""So a table has room for the latest million names, however they are spread, and takes at most 23 MB."""
+"""So a table holds the latest million names, however they are spread, and takes at most 23 MB."""
 _KEY_BYTES = _TIME_BYTES = 8
 _ENTRY_BYTES = _KEY_BYTES + _TIME_BYTES
 _RANDOM_ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}")

@@ -78,6 +78,7 @@ class PendingBatch:
     """
 
     __slots__ = (
+        "bytes_left",
         "created_ms",
         "deadline_ms",
         "due",
@@ -91,7 +92,6 @@ class PendingBatch:
         "outputs",
         "request_ids",
         "requests",
-        "room",
         "sealed",
         "stamp_runs",
         "timestamp_ms",
@@ -116,8 +116,8 @@ class PendingBatch:
         self.request_ids: dict[int, str] = {}
         """The request ids of the application, by the record's index."""
         self.requests: Sequence[RequestBatch] = ()
-        self.full_bytes = self.room = lane.full_bytes
-        """The batch is full at `full_bytes`. `room` is how much of that is left; negative for one large record."""
+        self.full_bytes = self.bytes_left = lane.full_bytes
+        """The batch is full at `full_bytes`. `bytes_left` is the rest of that; negative for one large record."""
         self.due = False
         self.values: list[bytes | None] = []
         self.keys: list[bytes | None] | None = None
@@ -154,7 +154,7 @@ class PendingBatch:
             encoded = _encoded_headers(headers)
             size += len(encoded)
         used = memory.used_bytes + size + RECORD_MEMORY
-        if size > self.room or used > memory.buffer_bytes:
+        if size > self.bytes_left or used > memory.buffer_bytes:
             return False
         if timestamp_ms != self.timestamp_ms:
             if timestamp_ms < 0 or timestamp_ms > MAX_INT64 or self.stamp_runs[0][1] < 0:  # a difference may overflow
@@ -168,7 +168,7 @@ class PendingBatch:
             keys.append(key)
         self.values.append(value)
         self.waiters.append(waiter)
-        self.room -= size
+        self.bytes_left -= size
         memory.used_bytes = used
         return True
 
@@ -185,12 +185,12 @@ class PendingBatch:
     @property
     def size(self) -> int:
         """The most bytes that the records need."""
-        return self.full_bytes - self.room
+        return self.full_bytes - self.bytes_left
 
     @property
     def memory_bytes(self) -> int:
         """The batch's share of the buffer's memory."""
-        return self.full_bytes - self.room + len(self.waiters) * RECORD_MEMORY
+        return self.full_bytes - self.bytes_left + len(self.waiters) * RECORD_MEMORY
 
     @property
     def stamps(self) -> list[int]:
@@ -242,7 +242,7 @@ class RecordAccumulator:
         lane.max_record_bytes = min(max_records_bytes, self.buffer_bytes - RECORD_MEMORY)
         lane.full_bytes = min(self.limits.batch_bytes, max_records_bytes)
         if lane.open is not None:
-            lane.open.room += lane.full_bytes - lane.open.full_bytes
+            lane.open.bytes_left += lane.full_bytes - lane.open.full_bytes
             lane.open.full_bytes = lane.full_bytes
 
     def append_record(  # noqa: PLR0913 - the fields of a record
@@ -281,7 +281,7 @@ class RecordAccumulator:
             batch.keys.append(key)
         batch.values.append(value)
         batch.waiters.append(waiter)
-        batch.room -= size
+        batch.bytes_left -= size
         batch.header_bytes += len(encoded_headers)
         self.used_bytes = used
         if request_id is not None:
@@ -291,7 +291,7 @@ class RecordAccumulator:
         return begun
 
     def extend(self, lane: PartitionBatchQueue, values: Sequence[bytes], start: int) -> int:
-        """Add the values from `start` on to the open batch while it has room. Return how many were added.
+        """Add the values from `start` on to the open batch while it is not full. Return how many were added.
 
         Stops before a value that needs the checks of `append_record`. The records have no key, headers or waiter, and
         the timestamp of the last record before them.
@@ -299,15 +299,15 @@ class RecordAccumulator:
         batch = lane.open
         if batch is None:
             return 0
-        room, free = batch.room, self.buffer_bytes - self.used_bytes
+        bytes_left, free = batch.bytes_left, self.buffer_bytes - self.used_bytes
         end = start
-        for value in values[start : start + room // RECORD_OVERHEAD]:
+        for value in values[start : start + bytes_left // RECORD_OVERHEAD]:
             if type(value) is not bytes:
                 break
             size = RECORD_OVERHEAD + len(value)
-            if size > room or size + RECORD_MEMORY > free:
+            if size > bytes_left or size + RECORD_MEMORY > free:
                 break
-            room -= size
+            bytes_left -= size
             free -= size + RECORD_MEMORY
             end += 1
         count = end - start
@@ -315,7 +315,7 @@ class RecordAccumulator:
         batch.waiters.extend([None] * count)
         if batch.keys is not None:
             batch.keys.extend([None] * count)
-        batch.room, self.used_bytes = room, self.buffer_bytes - free
+        batch.bytes_left, self.used_bytes = bytes_left, self.buffer_bytes - free
         return count
 
     def _prepare(
@@ -323,7 +323,7 @@ class RecordAccumulator:
     ) -> tuple[PendingBatch, bytes | None, bytes | None]:
         """Validate a record that `PendingBatch.add` did not take. Return its batch, its key and its value."""
         batch = lane.open
-        if batch is not None and size > batch.room:
+        if batch is not None and size > batch.bytes_left:
             batch = None
         try:
             key, value = checked_content(key), checked_content(value)
@@ -415,7 +415,7 @@ class RecordAccumulator:
             del self.live[batch]
             self.used_bytes -= batch.memory_bytes
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether a quarter of the memory is free. This margin keeps senders from waiting at each record."""
         return self.used_bytes <= self.limits.buffer_bytes * 3 // 4
 

@@ -3,7 +3,7 @@
 A "lane" is one partition's queue of batches, and a "route" is a topic's partitioner with its lanes. "Held" records
 wait for their topic's metadata. To "settle" a batch is to have the ledger report its final result. There are two kinds
 of windows. A lane's `window` has its batches in flight. A broker's "send window" limits the bytes that are buffered for
-it while it throttles the producer; `waiting_sends` has the calls of `send` that wait for room in it.
+it while it throttles the producer; `waiting_sends` has the calls of `send` that wait for capacity in it.
 
 The dispatcher owns the routes, the streams, the producer id, the timer and all their tasks. Everything runs on one
 event loop. There is no `await` between a check and the action that depends on it.
@@ -128,25 +128,25 @@ class BufferWaiters:
     """The callers that wait for free memory. Used from one event loop."""
 
     def __init__(self) -> None:
-        self._room: list[asyncio.Future[None]] = []
+        self._waiters: list[asyncio.Future[None]] = []
 
     @property
-    def for_room(self) -> bool:
+    def is_anybody_waiting(self) -> bool:
         """Whether somebody waits for memory."""
-        return bool(self._room)
+        return bool(self._waiters)
 
-    async def room(self) -> None:
-        """Wait until `has_room` is called."""
+    async def wait(self) -> None:
+        """Wait until `wake` is called."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._room.append(waiter)
+        self._waiters.append(waiter)
         await waiter
 
-    def has_room(self) -> None:
+    def wake(self) -> None:
         """End all waits for memory."""
-        for waiter in self._room:
+        for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        self._room.clear()
+        self._waiters.clear()
 
 
 class BatchDispatcher:
@@ -200,7 +200,7 @@ class BatchDispatcher:
         self._retrying: dict[PartitionSendQueue, None] = {}  # the lanes that wait for their time to retry
         self._waits = BufferWaiters()
         self._waits_of_held = BufferWaiters()
-        """The waits of held records that found no room when their topic became known."""
+        """The waits of held records that found no capacity when their topic became known."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0.0
         self._next_expiry_ms = 0.0
@@ -294,20 +294,20 @@ class BatchDispatcher:
         self._arm(self._next_expiry_ms)
         return self.waiting_sends.add_send(take)
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Return when memory is free. Lets the event loop run in any case."""
         self.check_loop()
-        if self._has_room():
+        if self._has_capacity():
             self.wants_turn = True
             await self.take_turn()
             return
         self.flush_open()
-        await self._waits.room()
+        await self._waits.wait()
 
     async def wait_for_memory(self) -> None:
         """See MetadataWaitQueueOwner."""
         self.flush_open()
-        await self._waits_of_held.room()
+        await self._waits_of_held.wait()
 
     async def flush(self) -> None:
         """Return when all records that were sent before have a result."""
@@ -531,8 +531,8 @@ class BatchDispatcher:
         self.held.refuse_all(error)
         for route in list(self._known.values()):
             self._abort(route, error)
-        self._waits.has_room()
-        self._waits_of_held.has_room()
+        self._waits.wake()
+        self._waits_of_held.wake()
 
     def _start_afresh(self, error: PenstockError) -> None:
         """Drop the former cluster's state. In the next one, this producer id may be in use and cause duplicates."""
@@ -556,17 +556,17 @@ class BatchDispatcher:
             lane.stream.forget(lane)
         self._settle(lane.window.abort(error), append_time=False)
 
-    def _has_room(self) -> bool:
-        has_memory = self._accumulator.has_room() and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
+    def _has_capacity(self) -> bool:
+        has_memory = self._accumulator.has_capacity() and self.held.bytes_held <= self._config.buffer_bytes * 3 // 4
         return has_memory and not self.is_window_full()
 
     def memory_freed(self) -> None:
         """See MetadataWaitQueueOwner. Also called when a batch has a result."""
-        self._waits_of_held.has_room()
+        self._waits_of_held.wake()
         if self.waiting_sends:
             self.waiting_sends.resume()
-        if self._waits.for_room and self._has_room():
-            self._waits.has_room()
+        if self._waits.is_anybody_waiting and self._has_capacity():
+            self._waits.wake()
 
     # -- time
 
@@ -604,9 +604,9 @@ class BatchDispatcher:
             self._arm(lane.window.retry_at_ms)
 
     def _review_windows(self, now_ms: float) -> None:
-        """Set `_full_at_bytes`, so that the buffer may grow only by the room that is left in the fullest send window.
+        """Set `_full_at_bytes`, so that the buffer may grow only by what is free in the fullest send window.
 
-        The room in a window is its size minus the buffered batches for its broker.
+        What is free in a window is its size minus the buffered batches for its broker.
         """
         sizes = ((address, window.review(now_ms)) for address, window in self._windows.items())
         free_bytes = {address: size for address, size in sizes if size is not None}

@@ -37,7 +37,7 @@ def _trouble(lane: PartitionSendQueue) -> int:
     flights = lane.window.flights
     if lane.lacks_replicas or lane.stream.trouble is not None or (flights and flights[0].error is not None):
         return _FAILING
-    return _READY if lane.window.has_room and not lane.closed else _BUSY
+    return _READY if lane.window.has_capacity and not lane.closed else _BUSY
 
 
 class TopicPartitioner:
@@ -60,7 +60,7 @@ class TopicPartitioner:
         self._not_chosen = PartitionSendQueue(topic_id, topic, -1)
         """The sticky lane before the first record. It never has a batch, so `lane_of` chooses another one."""
         self.sticky = self._not_chosen
-        """The lane for records without a key, while its batch has room."""
+        """The lane for records without a key, while its batch is not full."""
         self._needs_keys = False
 
     def add_lane(self, lane: PartitionSendQueue) -> None:
@@ -80,7 +80,7 @@ class TopicPartitioner:
             raise UnknownTopicError(Reason.UNKNOWN_TOPIC, message, {"topic": self.topic})
 
     def lane_of(self, key: bytes | None, partition: int | None, value: bytes | None) -> PartitionSendQueue:
-        """Choose the lane of a record: its partition, else by its key, else the sticky lane while its batch has room.
+        """Choose the lane of a record: its partition, else by its key, else the sticky lane until its batch is full.
 
         Raises UnknownPartitionError, and InvalidRequestError for a record without a key in a compacted topic.
         """
@@ -100,7 +100,7 @@ class TopicPartitioner:
         if lane is self._no_lane:
             raise self._keyless()
         batch = lane.open
-        if batch is None or batch.room < (RECORD_OVERHEAD if value is None else RECORD_OVERHEAD + len(value)):
+        if batch is None or batch.bytes_left < (RECORD_OVERHEAD if value is None else RECORD_OVERHEAD + len(value)):
             return self._turn(lane)
         return lane
 

@@ -400,7 +400,7 @@ class LeaderProduceStream:
 
     def _next_of(self, lane: PartitionSendQueue, now_ms: float) -> InFlightBatch[PendingBatch] | None:
         flight = lane.window.next_to_send(now_ms)
-        if flight is None and lane.open is not None and lane.open.due and lane.window.has_room and not lane.closed:
+        if flight is None and lane.open is not None and lane.open.due and lane.window.has_capacity and not lane.closed:
             self._accumulator.close(lane)
             flight = lane.window.next_to_send(now_ms)
         return flight

@@ -263,12 +263,15 @@ class RecordSender[V = bytes, K = bytes]:
         await self._dispatcher.wait_for_window(lambda: None)
 
     async def wait_for_room(self) -> None:
-        """Wait until some memory is free, and `must_wait` is False. Yields to the event loop in any case."""
+        """Wait until some memory is free, and `must_wait` is False. Yields to the event loop in any case.
+
+        "Room" is the producer's free memory here, which the code calls capacity.
+        """
         self._open_loop()
         if self._writing is not None:
             await self._writing.wait()
         with self._dispatcher.first_burst:
-            await self._dispatcher.wait_for_room()
+            await self._dispatcher.wait_for_capacity()
 
     async def flush(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 - the blocking producer has it too
         """Wait until all records that were sent before have a result. They do not linger.

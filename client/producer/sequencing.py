@@ -132,7 +132,7 @@ class InFlightBatchWindow[B: SendableBatch, A]:
         return self._idempotent and self._producer is None
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the window can take another batch now."""
         is_taken = bool(self.flights and self.flights[0].batch.request_ids)
         return not self._draining and not is_taken and len(self.flights) < self._max_in_flight
@@ -219,7 +219,7 @@ class InFlightBatchWindow[B: SendableBatch, A]:
             self._pause(now_ms)
             return self._mend()
         if self._refusal is not None and QUOTA in self._refusal.metadata and error.reason in ENDED_TRANSACTION:
-            refusal = self._refusal  # the transaction has timed out while it waited for room
+            refusal = self._refusal  # the transaction has timed out while it waited for capacity
             error = make_error(
                 error.reason, f"its records were refused: {refusal.message}", error.metadata | refusal.metadata
             )

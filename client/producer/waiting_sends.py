@@ -54,7 +54,7 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
         return pending
 
     def resume(self) -> None:
-        """Schedule taking the records that fit. Call this when the window may have room, and as time passes."""
+        """Schedule taking the records that fit. Call this when the window may have capacity, and as time passes."""
         if self and not self._is_due:
             self._is_due = True
             next(iter(self)).get_loop().call_soon(self._take_due)

@@ -36,7 +36,7 @@ from penstock.protocol.reasons import Reason
 #
 # The schemas are registered with the first record of a topic, under `<topic>-value` and `<topic>-key`. Concurrent first
 # records share one registration. Until the ids are known, records are refused as if the buffer were full: the caller
-# waits for room, and tries again.
+# waits for capacity, and tries again.
 
 MAX_TOPICS = 10_000
 """At most this many topics are remembered."""
@@ -185,7 +185,7 @@ class RecordSerializer:
 
 
 class NotRegisteredError(BufferFullError):
-    """The ids of a topic's schemas are not known yet. Wait for room, then send again."""
+    """The ids of a topic's schemas are not known yet. Call `wait_for_room`, then send again."""
 
 
 def serializer_of(key: Any, value: Any) -> RecordSerializer | None:

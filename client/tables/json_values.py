@@ -147,7 +147,7 @@ class JsonDecoder:
                 learned(self._declared, value)
             if not self._has_fields or (type(value) is not dict and not objects.is_strict):
                 whole = bounded(learned(whole, value), MAX_INFERRED_FIELDS)
-            elif self._has_no_room(objects, value):
+            elif self._lacks_column(objects, value):
                 learned(self._declared, value)  # it raises for a contradiction
             elif (wider := learned(objects, value)) is objects or wider.names <= MAX_INFERRED_FIELDS:
                 objects = wider
@@ -167,7 +167,7 @@ class JsonDecoder:
         after = bounded(wider, MAX_INFERRED_COLUMNS)
         return before if after is ANY_TEXT else after
 
-    def _has_no_room(self, objects: Shape, value: Any) -> bool:
+    def _lacks_column(self, objects: Shape, value: Any) -> bool:
         """Return whether an object has a new name while all columns are taken. This is quicker than trying it."""
         is_full = len(objects.fields) - len(self._declared.fields) >= MAX_INFERRED_COLUMNS
         return is_full and type(value) is dict and not value.keys() <= objects.fields.keys()

@@ -135,8 +135,8 @@ def _nearest(setting: TopicSetting, requested: float, config: TopicConfig, repli
 
 def _keep(config: TopicConfig, name: str, given: KafkaSetting) -> None:
     """Store a topic's own setting as the text `name=value`, so that Kafka's tools still show it."""
-    has_room = sum("=" in one for one in config.explicit) < MAX_KEPT
-    if given.is_own and has_room and name and "=" not in name and len(name + given.value) <= MAX_KEPT_CHARACTERS:
+    has_capacity = sum("=" in one for one in config.explicit) < MAX_KEPT
+    if given.is_own and has_capacity and name and "=" not in name and len(name + given.value) <= MAX_KEPT_CHARACTERS:
         config.explicit.append(f"{name}={given.value}")
 
 

@@ -40,7 +40,7 @@ _PROMOTED = (
     "the registry here was promoted: it gives out its own ids, and takes only new versions from the source. If this "
     "cluster stands by, run `penstock mirror lock-schemas` and start the mirror again"
 )
-_MAKE_ROOM = "Delete versions for good that no record needs, at the source and here"
+_REMEDY = "Delete versions for good that no record needs, at the source and here"
 _FOREIGN = pb.ImportedVersion(outcome=pb.IMPORT_OUTCOME_CONFLICT, detail="the one here may be from another registry")
 _Outcomes = dict[VersionKey, pb.ImportedVersion]
 
@@ -105,7 +105,7 @@ class SchemaWriter:
         conflicts = list(_conflicts(outcomes, source).values())
         if target is not None:
             notes += _registry_notes(source, target)
-            conflicts += _lack_of_room(outcomes, source, target)
+            conflicts += _lack_of_capacity(outcomes, source, target)
         added = [_name(key, source) for key, one in outcomes.items() if one.outcome == pb.IMPORT_OUTCOME_ADDED]
         return SchemaPlan(
             subjects=len({key.subject for key in source.versions}),
@@ -221,21 +221,21 @@ def _conflicts(outcomes: _Outcomes, source: RegistryContents) -> dict[VersionKey
     }
 
 
-def _lack_of_room(outcomes: _Outcomes, source: RegistryContents, target: pb.ImportSchemasResponse) -> list[str]:
+def _lack_of_capacity(outcomes: _Outcomes, source: RegistryContents, target: pb.ImportSchemasResponse) -> list[str]:
     """Check whether all new versions fit into the target, which validates each request as if it were the only one."""
     sizes = {source.versions[key].id: one.stored_bytes for key, one in outcomes.items() if one.stored_bytes}
     needed = sum(sizes.values())
     if needed <= target.free_bytes:
         return []
-    room = f"the registry here has room for {target.free_bytes:,}"
-    return [f"the source's new schemas have {needed:,} bytes after compression, and {room}. {_MAKE_ROOM}"]
+    free = f"the registry here has room for {target.free_bytes:,}"
+    return [f"the source's new schemas have {needed:,} bytes after compression, and {free}. {_REMEDY}"]
 
 
 def _conflict_error(conflicts: Collection[str], outcomes: _Outcomes) -> MirrorError:
     more = len(conflicts) - NAMED_CONFLICTS
     named = "; ".join(islice(conflicts, NAMED_CONFLICTS)) + (f"; and {more} more" if more > 0 else "")
     if any(one.is_full for one in outcomes.values()):
-        return MirrorError(f"{named}. The registry here is full. {_MAKE_ROOM}")
+        return MirrorError(f"{named}. The registry here is full. {_REMEDY}")
     return SchemaConflictError(
         f"{named}. If no record here needs what is in the way, remove it with `penstock schema delete`, then again "
         "with `--permanent`, and start the mirror again. Otherwise mirror into a cluster that has no schemas"

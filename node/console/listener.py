@@ -267,7 +267,7 @@ def _refusal(status: int, reason: Reason, message: str) -> _ConsoleResponse:
 
 
 MAX_CONNECTIONS = 200
-"""The maximum number of users' connections. Above it, the oldest idle one is closed to make room for a new one."""
+"""The maximum number of users' connections. Above it, the oldest idle one is closed for a new one."""
 
 
 class ConsoleListener(HttpListener):

@@ -39,7 +39,7 @@ MAX_SESSION_PARTITIONS = 200_000
 MAX_POLLS_BYTES = 64 << 20
 """The memory for all long polls together. A Fetch that does not fit is answered without waiting."""
 LARGE_POLLS_BYTES = 48 << 20
-"""Large polls may fill that memory only up to this size, so that small ones still have room."""
+"""Large polls may fill that memory only up to this size, so that small ones still fit."""
 
 
 class Holdings:

@@ -17,7 +17,7 @@ from penstock.storage.types import APPEND_TIME
 
 # ---- Batches in the other form, for readers that know only one: Kafka's clients, and released gRPC clients.
 #
-# Each batch is converted once and cached while there is room, because many consumers may read it. Large batches are
+# Each batch is converted once and cached while there is capacity, because many consumers may read it. Large batches are
 # converted in pieces, one batch at a time, so that the event loop serves others meanwhile. Loop thread only.
 
 KEPT_BYTES = 32 * 1024 * 1024

@@ -619,7 +619,7 @@ class Partition:
             charge = quotas[self.key.topic_id].check(request, self.name, _replicas_of(core))
         if type(verdict) is SequenceRefusal:
             raise self._out_of_sequence(header, verdict)
-        self._check_offset_and_room(expected_offset)
+        self._check_offset_and_backlog(expected_offset)
         if charge is not None:
             charge()
         base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, timestamp_type)
@@ -650,7 +650,7 @@ class Partition:
         """
         core, base, end = self._check_leading(None), batches[0].base_offset, batches[-1].last_offset + 1
         self._check_open(core)
-        self._check_offset_and_room(base)
+        self._check_offset_and_backlog(base)
         core.append_records(end - base)
         epoch = core.acted_epoch
         for batch in batches:
@@ -720,8 +720,8 @@ class Partition:
             metadata["next_sequence"] = str(self._producers.next_sequence(header))
         return PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", metadata)
 
-    def _check_offset_and_room(self, expected_offset: int | None) -> None:
-        """Refuse an append that expects another offset, or for which the queue of waiting appends has no room."""
+    def _check_offset_and_backlog(self, expected_offset: int | None) -> None:
+        """Refuse an append that expects another offset, or for which the queue of waiting appends is too full."""
         if expected_offset is not None and expected_offset != (end := self.log_end_offset):
             text = f"partition {self.name}: the log ends at {end}, not at the expected offset {expected_offset}"
             raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, text, {"log_end_offset": str(end)})

@@ -89,8 +89,8 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         )
         self.coordinators = LocalGroupCoordinators(records.coordinator_host, coordinator_dependencies)
         self._peers = MultiplexClient()
-        self._room = group_room.GroupRoomRequester(
-            node_id, self._view, self.coordinators.room, self._forwarder, self._peers, node.spawn
+        self._evictions = group_room.GroupRoomRequester(
+            node_id, self._view, self.coordinators.evictor, self._forwarder, self._peers, node.spawn
         )
         self.lag_stats = GroupLagStats(
             lambda: self._view.image, self.coordinators, self.leaders, self.tier_times, self._pace
@@ -106,7 +106,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
             lambda: self._view.image,
             self._propose,
             self._locator.is_serving,
-            want_room=self._room.want,
+            want_eviction=self._evictions.want,
             catalog_cache=self._catalogs,
             pauses=self._pauses,
             differences=self._differences,
@@ -143,7 +143,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         groups = self.service(reader).handler()
         services.client.add_generic_rpc_handlers((groups, self.mirror_service(reader).handler()))
         services.for_remote_subscriptions.append(groups)
-        services.multiplexed[group_room.METHOD] = self._room.answer
+        services.multiplexed[group_room.METHOD] = self._evictions.answer
         forwarded = GroupService(
             self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders, self.tier_times
         )
@@ -155,7 +155,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         return {
             "watch the groups": self.coordinators.tick,
             "watch the mirrors' health": self.mirror_health.tick,
-            "make room for new groups": self._room.tick,
+            "evict idle groups for new ones": self._evictions.tick,
         }
 
     def conditions(self) -> Iterable[HealthCondition]:
@@ -164,7 +164,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
 
     def costly_conditions(self) -> Iterable[HealthCondition]:
         """See Subsystem."""
-        return [*self.coordinators.room.conditions(self._config.node_id), *self._room.conditions()]
+        return [*self.coordinators.evictor.conditions(self._config.node_id), *self._evictions.conditions()]
 
     async def close(self) -> None:
         """See Subsystem."""

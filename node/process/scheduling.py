@@ -54,7 +54,7 @@ class LoopWorkBudget:
         self._turns = asyncio.Lock()
 
     async def admit(self, items: int) -> None:
-        """Wait until `items` of work may be done: in this turn if it has room, or else in a later one, in order."""
+        """Wait until `items` of work may be done: in this turn if it has capacity, or else in a later one, in order."""
         if self._items >= TURN_ITEMS:
             async with self._turns:
                 if self._items >= TURN_ITEMS:

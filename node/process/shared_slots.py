@@ -5,7 +5,7 @@ import contextlib
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Hashable
 
-from penstock.node.process.shares import has_room
+from penstock.node.process.shares import gets_share
 
 
 class SharedSlots:
@@ -16,11 +16,11 @@ class SharedSlots:
         self._used = 0
         self._held = Counter[Hashable]()
         self._waiting: dict[Hashable, deque[asyncio.Future[None]]] = {}
-        """The holders that wait, in the order of their turns. None of them has room."""
+        """The holders that wait, in the order of their turns. None of them gets a share now."""
 
     async def acquire(self, holder: Hashable) -> None:
         """Wait for a slot."""
-        if self._has_room(holder):
+        if self._gets_share(holder):
             self._take(holder)
             return
         granted = asyncio.get_running_loop().create_future()
@@ -38,7 +38,7 @@ class SharedSlots:
         self._held[holder] -= 1
         if not self._held[holder]:
             del self._held[holder]
-        while (following := next(filter(self._has_room, self._waiting), None)) is not None:
+        while (following := next(filter(self._gets_share, self._waiting), None)) is not None:
             self._grant(following)
 
     @contextlib.asynccontextmanager
@@ -51,8 +51,8 @@ class SharedSlots:
                 held.callback(asyncio.get_running_loop().call_later(most_s, held.close).cancel)
             yield
 
-    def _has_room(self, holder: Hashable) -> bool:
-        return has_room(self._limit, self._used, self._held[holder])
+    def _gets_share(self, holder: Hashable) -> bool:
+        return gets_share(self._limit, self._used, self._held[holder])
 
     def _take(self, holder: Hashable) -> None:
         self._used += 1

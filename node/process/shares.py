@@ -1,7 +1,7 @@
 """Shares of a limit that callers have in common, so that one cannot shut the others out (ADR 112). Pure.
 
-Up to the limit, anybody gets room. Beyond it lies a headroom, of which a holder gets one more only while it has fewer
-than are left. So a lone holder has exactly the limit, the first other one gets half of the headroom, the next a
+Up to the limit, anybody gets a share. Beyond it lies a headroom, of which a holder gets one more only while it has
+fewer than are left. So a lone holder has exactly the limit, the first other one gets half of the headroom, the next a
 quarter, and so on. Nothing is taken away from anybody.
 """
 
@@ -11,6 +11,6 @@ def with_headroom(limit: int) -> int:
     return limit + limit // 2
 
 
-def has_room(limit: int, used: int, own: int) -> bool:
+def gets_share(limit: int, used: int, own: int) -> bool:
     """Return whether a holder gets one more. `used` counts those of all holders, and `own` its part of them."""
     return used < limit or own < with_headroom(limit) - used

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from penstock.node.process.scheduling import shielded
 from penstock.node.process.shared_slots import SharedSlots
-from penstock.node.process.shares import has_room
+from penstock.node.process.shares import gets_share
 from penstock.node.process.task_loop import LENGTH
 from penstock.node.process.threads import wait_for_exit
 from penstock.protocol.errors import PenstockError
@@ -67,7 +67,7 @@ class TaskProcess:
     async def run(self, task: bytes, user: str) -> bytes | None:
         """Return the answer, or None if the task went beyond the limits of the process. Raises OVERLOADED."""
         own = sum(other == user for other in self._running.values())
-        if not has_room(MAX_WAITING, len(self._running), own):
+        if not gets_share(MAX_WAITING, len(self._running), own):
             text = f"{len(self._running)} {self._what} are already waiting to be read on this node"
             raise PenstockError(Reason.OVERLOADED, f"{text}, {own} of them for user {user!r}")
         exchange = asyncio.get_running_loop().create_task(self._exchange(task, user))

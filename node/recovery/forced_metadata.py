@@ -15,7 +15,7 @@ from penstock.v1.common_pb2 import DURABILITY_COMMIT
 
 NARROW_GAP = 10**6
 """The gap by which counters jump that have 31 bits in Kafka's protocol. Group generations are doubled in that protocol,
-which leaves room for 1,000 recoveries."""
+which is enough for 1,000 recoveries."""
 WIDE_GAP = 10**12
 """The gap for metadata versions, which are also node epochs."""
 PRODUCER_GAP = 10**8

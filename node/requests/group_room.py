@@ -14,7 +14,7 @@ from penstock.internal.v1.group_room_pb2 import GroupRoomRequest, GroupRoomRespo
 from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
 from penstock.node.cluster.multiplexer import MultiplexClient
 from penstock.node.cluster.vitals.conditions import HealthCondition, of_count
-from penstock.node.coordinators.group.room import CLUSTER, GroupRoomMaker, Shortage, choose_removals, shortages
+from penstock.node.coordinators.group.eviction import CLUSTER, GroupEvictor, Shortage, choose_removals, shortages
 from penstock.node.process.clock import loop_s, monotonic_ms
 from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
@@ -37,7 +37,7 @@ class GroupRoomRequester:
 
     node_id: int
     view: MetadataCache
-    room: GroupRoomMaker
+    evictor: GroupEvictor
     forwarder: Forwarder
     peers: MultiplexClient
     spawn: Callable[[Coroutine[None, None, None]], None]
@@ -68,7 +68,7 @@ class GroupRoomRequester:
     async def answer(self, request: bytes, timeout_s: float) -> bytes:
         """Answer another node."""
         del timeout_s
-        return (await self.room.answer(GroupRoomRequest.FromString(request))).SerializeToString()
+        return (await self.evictor.answer(GroupRoomRequest.FromString(request))).SerializeToString()
 
     async def _round(self) -> None:
         refused, self._refused = self._refused, {}
@@ -112,7 +112,7 @@ class GroupRoomRequester:
     async def _ask(self, node_id: int, request: GroupRoomRequest, timeout_s: float) -> GroupRoomResponse:
         """Return a node's answer, or an empty one if it fails. Nodes before 0.23 do not know the call."""
         if node_id == self.node_id:
-            return await self.room.answer(request)
+            return await self.evictor.answer(request)
         owner, send = (
             Owner(node_id, "a group coordinator"),
             partial(self.peers.call, METHOD, request.SerializeToString()),

@@ -19,7 +19,7 @@ from penstock.raft.metadata.draft import MetadataImageBuilder
 MAX_PRODUCER_ID = 2**62
 MAX_BLOCK = 1_000_000
 MAX_RESTORED_PRODUCER_IDS = 2**40
-"""The highest count that `at_least` may name. It is the room that a cluster has above its base (ADR 66)."""
+"""The highest count that `at_least` may name. It is the margin that a cluster has above its base (ADR 66)."""
 MAX_CLUSTER_ID = 255
 
 

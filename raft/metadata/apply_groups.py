@@ -77,7 +77,7 @@ def alter_groups(draft: MetadataImageBuilder, command: pb.AlterGroups, index: in
 
 
 def cluster_problem(metadata: Metadata) -> str | None:
-    """Return why the cluster has no room for another group."""
+    """Return why the cluster takes no further group."""
     if len(metadata.groups) < MAX_GROUPS:
         return None
     return over_limit(CountLimit.GROUPS, f"there are already {MAX_GROUPS} groups").detail

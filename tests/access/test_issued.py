@@ -124,8 +124,8 @@ def test_a_rule_may_name_certificates_without_a_subject(tmp_path: Path) -> None:
 
 def test_the_largest_token_is_taken_at_each_port(node: Node, tmp_path: Path) -> None:
     user = issue(tmp_path / "any.pem", node.middle, has_subject=False)
-    room = MAX_TOKEN - len(node.provider.issue("alice", groups=""))
-    token = node.provider.issue("alice", groups="g" * (room * 3 // 4 - 1))
+    bytes_left = MAX_TOKEN - len(node.provider.issue("alice", groups=""))
+    token = node.provider.issue("alice", groups="g" * (bytes_left * 3 // 4 - 1))
     assert MAX_TOKEN - 4 <= len(token) <= MAX_TOKEN
     assert (node.by_grpc(user, token), node.by_http(user, token)[0], node.by_kafka(user, token)) == ("alice", 200, 1)
     assert "a token has at most 32,768" in str(node.by_http(user, token + "12345"))

@@ -77,7 +77,7 @@ def test_a_queue_that_does_not_answer_stops_the_others_only_for_a_while() -> Non
     assert (prefetch.look(SILENT_S), prefetch.wanted("b")) == (True, 1)
 
 
-def test_a_job_that_loses_goes_back_after_a_while_although_there_is_room() -> None:
+def test_a_job_that_loses_goes_back_after_a_while_although_a_slot_is_free() -> None:
     prefetch = channel("priority", "ab", limit=0)
     answer(prefetch, "a", "a0", priority=-3)
     assert prefetch.hand_out(0) is None
@@ -86,7 +86,7 @@ def test_a_job_that_loses_goes_back_after_a_while_although_there_is_room() -> No
 
 
 @pytest.mark.parametrize("prefetch", [Prefetch[None](), OrderedPrefetch[None]("priority")], ids=["turns", "ordered"])
-def test_a_job_that_was_asked_for_long_ago_does_not_wait_for_room(prefetch: Prefetch[None]) -> None:
+def test_a_job_that_was_asked_for_long_ago_does_not_wait_for_a_slot(prefetch: Prefetch[None]) -> None:
     prefetch.limit = 1
     for queue in "ab":
         prefetch.consume(queue)

@@ -38,7 +38,7 @@ def test_without_a_limit_only_so_many_are_ready() -> None:
     assert (len(hand_out(prefetch)), prefetch.wanted("a")) == (MAX_READY, MAX_READY)
 
 
-def test_a_job_without_room_goes_back_after_a_while() -> None:
+def test_a_job_without_a_slot_goes_back_after_a_while() -> None:
     prefetch = channel(1)
     prefetch.add(job("b1"))
     prefetch.add(job("b2"))

@@ -104,7 +104,7 @@ def lost_while_it_runs() -> None:
 
 
 def full_buffer() -> None:
-    """The cluster does not answer. The client warns while the program waits for room inside the handler."""
+    """The cluster does not answer. The client warns while the program waits for capacity inside the handler."""
     losses.WARN_AFTER_S, record_sender.HANDOVER_RECORDS = 0, 2
     use(buffer_bytes=4096, batch_bytes=1024, delivery_timeout_ms=200, request_timeout_ms=100)
     for _ in range(30):
@@ -152,7 +152,7 @@ def blocked_at_flush() -> None:
     _blocked(handler.producer.flush)
 
 
-def blocked_at_room() -> None:
+def blocked_at_capacity() -> None:
     """The queue is full until the callback's line is in the handler."""
     limit = record_sender.HANDOVER_BYTES
 

@@ -131,7 +131,7 @@ def test_the_manuals_handler_reports_a_lost_line_on_stderr(served: ServedCluster
     assert losses(run(served, "lost_at_exit", handler=QUEUED).stderr) == [1]
 
 
-@pytest.mark.parametrize("wait", ["flush", "room"])
+@pytest.mark.parametrize("wait", ["flush", "capacity"])
 def test_a_handler_may_begin_to_wait_while_a_callback_waits_for_its_lock(served: ServedCluster, wait: str) -> None:
     served.cluster.create("logs")
     assert run(served, f"blocked_at_{wait}").stderr == ""
@@ -274,8 +274,8 @@ def test_a_handler_that_waits_for_a_callbacks_line_does_not_wait_for_itself(serv
     assert (published(served), waited_ms) == (["program", "sent", "callback"], [0])
 
 
-def test_a_handler_that_tries_until_there_is_room_does_not_spin_in_a_callback(served, monkeypatch) -> None:
-    """Only the callback's own thread could make room."""
+def test_a_handler_that_tries_until_there_is_capacity_does_not_spin_in_a_callback(served, monkeypatch) -> None:
+    """Only the callback's own thread could free memory."""
     served.cluster.create("logs")
     log, seen = logging.Logger("program"), []
 
@@ -295,7 +295,7 @@ def test_a_handler_that_tries_until_there_is_room_does_not_spin_in_a_callback(se
     assert seen == ["refused"]
 
 
-@pytest.mark.parametrize("wait", ["send_and_wait", "result", "flush", "room", "close"])
+@pytest.mark.parametrize("wait", ["send_and_wait", "result", "flush", "capacity", "close"])
 def test_a_handlers_first_wait_may_be_for_a_callbacks_line(served: ServedCluster, wait: str, monkeypatch) -> None:
     """The manual of 0.18 says that logging is safe in a callback."""
     served.cluster.create("logs")
@@ -311,7 +311,7 @@ def test_a_handlers_first_wait_may_be_for_a_callbacks_line(served: ServedCluster
             elif wait == "flush":
                 producer.send("logs", line)
                 producer.flush()
-            elif wait == "room":
+            elif wait == "capacity":
                 with producer._changed, monkeypatch.context() as patch:
                     patch.setattr(record_sender, "HANDOVER_RECORDS", 0 if producer._thread.is_current() else 9)
                     producer.send("logs", line)

@@ -234,7 +234,7 @@ def test_consumers_that_take_nothing(node: FloodedNode) -> None:
     ]
     sent = b"".join(message(consumer_service_pb2.ConsumeRequest(**one).SerializeToString()) for one in requests)
     consume = begin(3, "/penstock.v1.ConsumerService/Consume", token) + data(3, sent)
-    with node.flooded(USERS_MIB):  # until the sum is full, and further consumers get the room of the first ones
+    with node.flooded(USERS_MIB):  # until the sum is full, and further consumers get the memory of the first ones
         asyncio.run(flood(users(node), [consume], lambda: "a response has not been taken" in node.log()))
 
 

@@ -214,7 +214,7 @@ def test_a_stop_is_reported_on_by_the_next_process_until_the_source_answers():
     assert (copy.progress.stop_cause, copy.progress.problem) == (0, "")
 
 
-def test_a_long_cause_leaves_room_for_the_next_step():
+def test_a_long_cause_does_not_cut_off_the_next_step():
     assert stop_of(pb.MIRROR_STOP_CAUSE_DIVERGED, "x" * 5000).problem.endswith("promote --force`")
 
 

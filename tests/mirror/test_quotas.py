@@ -50,7 +50,7 @@ def test_a_topic_that_is_renamed_out_of_its_prefix_is_named():
     assert plan == QuotaPlan([], ["the quota of prefix 'ads.' does not cover these renamed topics: other"])
 
 
-def test_copies_follow_and_make_room_first_whichever_process_has_made_them():
+def test_copies_follow_and_deletions_come_first_whichever_process_has_made_them():
     here = listed(("ads.", 1, "east ads."), ("shop", 1, "east shop"), ("west.", 1, "west west."))
     assert changes(plan_quotas(THERE, here, topics())) == [("shop", None), ("ads.", 2), ("shop.", 3)]
     assert plan_quotas(THERE, listed(("ads.", 2, "east ads.")), topics(patterns=["other"])) == QuotaPlan()

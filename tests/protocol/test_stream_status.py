@@ -27,7 +27,7 @@ async def streams():
 
 
 async def test_the_servers_status_outlives_a_write_that_fails(streams):
-    """Nearly every stream here ends while a write waits for room."""
+    """Nearly every stream here ends while a write waits for capacity."""
     open_stream, refuse = streams
 
     async def write(call):

@@ -79,5 +79,5 @@ def test_too_many_busy_clients_share_an_account(monkeypatch: pytest.MonkeyPatch)
     assert len(accounts) == 5
     assert accounts.pause_s(rule("0"), T) == 0
     assert accounts.pause_s(rule("99"), T) > 0
-    assert accounts.charge(rule("new"), 50, T + 100) == 0, "there is room again"
+    assert accounts.charge(rule("new"), 50, T + 100) == 0, "there is capacity again"
     assert len(accounts) == 1

@@ -36,7 +36,7 @@ class Voter:
             sync()
 
         monkeypatch.setattr(journal, "sync", slowly)
-        wire = SimpleNamespace(post=self.sent.extend, has_room=lambda _: True, set_voters=lambda _: None)
+        wire = SimpleNamespace(post=self.sent.extend, has_capacity=lambda _: True, set_voters=lambda _: None)
         settings = RaftMachineSettings(1, VoterSet.of({1: "a", 2: "b", 3: "c"}), (1.0, 2.0))
         self.machine = RaftMachine(settings, journal, RaftOutbox(wire), None, random.Random(1))
         self.machine.round([PeerConnected(2), PeerConnected(3)])

@@ -215,16 +215,16 @@ async def test_a_peer_is_gone_when_the_last_stream_with_it_has_ended() -> None:
 
 async def test_nothing_goes_to_a_peer_that_is_not_connected() -> None:
     async with ends(End(1)) as (one,):
-        assert not one.transport.has_room(2)
+        assert not one.transport.has_capacity(2)
         one.transport.post([(2, numbered(1))])
 
 
-async def test_a_full_queue_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_queue_has_no_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "QUEUE_BYTES", 100)
     queue = transport.PeerSendQueue(takes_parts=True)
-    assert queue.has_room
+    assert queue.has_capacity
     queue.count(100)
-    assert not queue.has_room
+    assert not queue.has_capacity
 
 
 async def test_a_restarted_peer_is_found_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -435,12 +435,12 @@ async def test_reading_pauses_while_the_inbox_is_full() -> None:
     async with ends(End(1), End(2)) as (one, two):
         one.transport.set_voters({2: two.address})
         await until(lambda: PeerConnected(2) in one.events)
-        two.inbox.room.clear()
+        two.inbox.may_read.clear()
         for number in range(1, 6):
             one.transport.post([(2, numbered(number))])
             await asyncio.sleep(0)
         await until(lambda: len(two.numbers()) >= 1)
-        two.inbox.room.set()
+        two.inbox.may_read.set()
         await until(lambda: two.numbers() == [1, 2, 3, 4, 5])
 
 

@@ -1,6 +1,6 @@
 """Groups of a release's cluster that were used once, and a deleted transactional id (see contents.py).
 
-None of them has a prefix with a quota, so no group has to make room when the record is 7 days old.
+None of them has a prefix with a quota, so no group is evicted when the record is 7 days old.
 """
 
 from collections.abc import Iterator

@@ -45,7 +45,7 @@ def test_letters_are_retired_with_a_note_for_each_partition_also_after_their_top
         found = await s.call(pb.RetryJobsRequest(queue="q"))
         assert (found.retried, found.skipped) == (0, PARTITIONS)
 
-    most = PARTITIONS if way == "reset" else 4 * PARTITIONS  # a restore notes the open jobs too, in half of the room
+    most = PARTITIONS if way == "reset" else 4 * PARTITIONS  # a restore notes the open jobs too, in half of a step
     with mock.patch.object(administration, "FEW_NOTES", 0), mock.patch.object(operations, "MAX_RETIRED", most):
         assert failure_of(script) is None
 

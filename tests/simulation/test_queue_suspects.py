@@ -337,7 +337,7 @@ def test_after_three_kills_a_worker_runs_a_quarter_of_the_suspects_and_fills_its
     assert worker.running == {("a", offset) for offset in (*range(10), *range(40, 50))}
 
 
-def test_a_worker_that_makes_room_asks_rarely_and_goes_on_when_another_has_taken_the_job():
+def test_a_worker_that_waits_to_be_idle_asks_rarely_and_goes_on_when_another_has_taken_the_job():
     world = World({"a": 200}, seconds=lambda job: 2 + job[1] % 20, max_deliveries=2)
     world.stands["a"].take(1, lease_ms=1_000)
     worker = Worker(world, process)
@@ -620,7 +620,7 @@ MUTANTS = {
         test_it_does_so_if_each_run_that_is_trusted_takes_the_bad_job_and_a_new_one,
         *(Suspects, "on_lost", " or (was_accused and loss.jobs > 1)", ""),
     ),
-    "a worker never waits longer for room": SourceMutant(
+    "a worker never waits longer to be idle": SourceMutant(
         test_it_gets_its_turn_in_a_worker_that_has_only_long_jobs, Separation, "ask", "2 * wait_ms", "wait_ms"
     ),
     "the search does not narrow": SourceMutant(
@@ -635,7 +635,7 @@ MUTANTS = {
         partial(test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs, "auto_extend_ms"),
         *(Suspects, "must_wait", "or request.worker in self.on_trial", ""),
     ),
-    "no worker makes room for it": SourceMutant(
+    "no worker becomes idle for it": SourceMutant(
         partial(test_a_job_that_kills_is_found_in_a_worker_that_is_never_without_jobs, "auto_extend_ms"),
         *(Suspects, "must_wait", "is_next or ", ""),
     ),

@@ -80,7 +80,7 @@ def test_a_deliberate_bug_is_caught(mutant):
 
 @pytest.mark.nightly
 def test_a_backup_that_skips_a_job_between_its_pages_is_caught(monkeypatch):
-    Edit(operations, "read_state", "jobs[room].offset,", "jobs[room].offset + 1,").apply_with(monkeypatch)
+    Edit(operations, "read_state", "jobs[jobs_left].offset,", "jobs[jobs_left].offset + 1,").apply_with(monkeypatch)
     assert any("a backup lacks" in (queues.run(seed).failure or "") for seed in range(100))
 
 

@@ -36,8 +36,8 @@ def test_no_schedule_tears_a_transaction(first: int) -> None:
 
 
 @pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 100), marks=pytest.mark.nightly)], ids=str)
-def test_rule_40_ids_that_make_room_tear_no_transaction(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(count_limits, "ROOM_PERCENT", 0)
+def test_rule_40_evicted_ids_tear_no_transaction(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(count_limits, "EVICTION_PERCENT", 0)
     results = [run(seed, kinds=crowded.KINDS) for seed in seeds]
     assert {result.seed: result.failure for result in results if result.failure} == {}
     assert min(sum(result.facts.get(fact, 0) for result in results) for fact in ("forgotten", "committed")) > len(seeds)
@@ -53,8 +53,8 @@ def test_rare_troubles_of_coordinators_tear_no_transaction(seeds: range, monkeyp
 
 
 @pytest.mark.nightly
-def test_rule_40_a_replaced_instance_would_begin_anew_if_any_id_made_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(count_limits, "ROOM_PERCENT", 0)
+def test_rule_40_a_replaced_instance_would_begin_anew_if_any_id_were_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(count_limits, "EVICTION_PERCENT", 0)
     monkeypatch.setattr(TransactionStateTable, "dispensable", TransactionStateTable.__iter__)
     assert any("was replaced, and has begun anew" in str(run(seed, kinds=crowded.KINDS).failure) for seed in range(100))
 

@@ -20,7 +20,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 MAX_WAITING = 10_000
-"""When this many commits wait for the current request, `check_room` refuses more."""
+"""When this many commits wait for the current request, `check_capacity` refuses more."""
 type Offsets = Mapping[TopicPartition, CommitPoint]
 type OnSettled = Callable[[dict[TopicPartition, PenstockError]], None]
 """A callback that is called with the partitions that failed, and their errors."""
@@ -64,7 +64,7 @@ class OffsetCommitQueue:
     def add_commit(
         self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
     ) -> None:
-        """Add a commit. Call `check_room` before if the caller does not wait for the result."""
+        """Add a commit. Call `check_capacity` before if the caller does not wait for the result."""
         self._waiting.append(_QueuedCommit(dict(offsets), on_settled, transaction))
 
     def hold(
@@ -85,7 +85,7 @@ class OffsetCommitQueue:
             entry.errors.update(dict.fromkeys(entry.offsets, error) | entry.errors)
         self._waiting.append(entry)
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raise BufferFullError if too many commits wait already."""
         if len(self._held) + len(self._waiting) >= MAX_WAITING:
             raise BufferFullError(Reason.OVERLOADED, f"{MAX_WAITING} commits wait already")

@@ -201,9 +201,9 @@ class OffsetCommitter:
         """Whether some commits are not settled yet."""
         return bool(self._queue)
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raise BufferFullError if too many commits wait already."""
-        self._queue.check_room()
+        self._queue.check_capacity()
 
     async def commit(
         self, offsets: Offsets, transaction: ProducerIdAndEpoch | None = None, *, is_automatic: bool = False

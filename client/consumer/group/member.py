@@ -610,5 +610,5 @@ def _subscription(subscribed: TopicSubscription, denied: frozenset[str] = frozen
 
 
 def _is_beyond_quota(error: PenstockError) -> bool:
-    """Return whether the quota of a prefix has refused the group. Waiting would not help: the team must make room."""
+    """Return whether the quota of a prefix has refused the group. Waiting would not help: the team must act."""
     return error.reason is Reason.GROUP_FULL and "prefix" in error.metadata

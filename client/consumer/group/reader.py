@@ -345,7 +345,7 @@ class ConsumerGroupReader:
             except Exception:  # noqa: BLE001 - the application's code: its errors must not stop the consumer
                 _LOG.exception("a commit callback raised")
 
-        self._commits.check_room()
+        self._commits.check_capacity()
         self.positions.overrule(points)
         self._commits.add_commit(points, settled)
 

@@ -341,7 +341,7 @@ class RecordScheduler:
         self._progress: dict[TopicPartition, CommitPositionTracker] = {}
         self._running: dict[InFlightRecord, None] = {}
         self._aside: dict[TopicPartition, None] = {}
-        """Partitions that are paused because their backlog behind one slow record would leave no room for others."""
+        """Partitions that are paused because their backlog behind one slow record would leave no slot for others."""
         self._draining: dict[CommitPositionTracker, None] = {}
         """The partitions that are being given up, and are not cut yet."""
         self.in_flight = 0
@@ -499,14 +499,14 @@ class RecordScheduler:
     # -- the window
 
     @property
-    def room(self) -> int:
+    def free_slots(self) -> int:
         """How many more records may be polled."""
         aside = sum(self._progress[partition].window for partition in self._aside)
         return self._limits.max_in_flight - self.in_flight + aside
 
     def set_aside(self, now_ms: int, assigned: int) -> list[TopicPartition]:
-        """Return the partitions to pause, so that others get room. `assigned` is the consumer's partition count."""
-        if self.room > 0 or assigned < 2:
+        """Return the partitions to pause, so that others get slots. `assigned` is the consumer's partition count."""
+        if self.free_slots > 0 or assigned < 2:
             return []
         share = self._share(assigned)
         stalled = [

@@ -6,8 +6,8 @@ run ends with `stop`, with the first failure that stops it, or when it is cancel
 the consumer's position is the first record that is not done. Unless the run has failed, the finished records after it
 are remembered for the next.
 
-In names, `work` is an InFlightRecord, `progress` tracks its partition, and *feeding* is polling. *Room* is how many
-more records `max_in_flight` allows. To *cut* a partition is to call no more handlers for it.
+In names, `work` is an InFlightRecord, `progress` tracks its partition, and *feeding* is polling. The *free slots* are
+how many more records `max_in_flight` allows. To *cut* a partition is to call no more handlers for it.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ from penstock.client.records import CommitPoint, Record, TopicPartition
 from penstock.protocol.errors import PenstockError
 
 TICK_S = 0.25
-"""How long a poll waits. Also the time between polls while there is no room for records."""
+"""How long a poll waits. Also the time between polls while there is no free slot for a record."""
 POLL_RECORDS = 500
 TURN_MS = 10
 """How long handlers that never wait may run one after the other before other tasks get a turn."""
@@ -193,15 +193,15 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
             await self._permit.locked(self._poll())
 
     async def _poll(self) -> None:
-        core, min_room = self._core, max(1, self._config.max_in_flight // 4)
-        if core.room < min_room:
-            await self._until(lambda: core.room >= min_room or self._is_stopping, TICK_S)
+        core, min_free_slots = self._core, max(1, self._config.max_in_flight // 4)
+        if core.free_slots < min_free_slots:
+            await self._until(lambda: core.free_slots >= min_free_slots or self._is_stopping, TICK_S)
         self._balance()
         if self._is_stuck():
             await self._until(lambda: self._is_stopping, TICK_S)
             return
-        room = core.room
-        records = await self._source.poll(max(0, min(room, POLL_RECORDS)), TICK_S if room > 0 else 0)
+        free_slots = core.free_slots
+        records = await self._source.poll(max(0, min(free_slots, POLL_RECORDS)), TICK_S if free_slots > 0 else 0)
         finished = self._finished.among(records) if records and self._finished is not None else None
         core.add_records(records, self._now_ms(), finished)
         if self._phase >= Phase.STOPPING:  # they may be the first of their partition
@@ -209,7 +209,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         self._wake(len(records))
 
     def _balance(self) -> None:
-        """Pause partitions that take up the room of others, and resume them later."""
+        """Pause partitions that take up the slots of others, and resume them later."""
         assigned = len(self._source.assignment())
         for partition in self._core.set_aside(self._clock.monotonic_ms(), assigned):
             self._source.pause(partition)
@@ -249,7 +249,7 @@ class ProcessingLoop(HandlerRun[_RecordAttempt]):
         return True
 
     def _on_idle(self) -> float | None:
-        if not self._attempts and self._core.room <= 0:  # no further record can join the batches
+        if not self._attempts and self._core.free_slots <= 0:  # no further record can join the batches
             self._watcher.end_linger()
         due_ms = self._core.next_due_ms
         return None if due_ms is None else (due_ms - self._now_ms()) / 1000

@@ -1,9 +1,9 @@
 """The IO around a queue's worker: takes jobs while the application asks for them, and sends settlements.
 
 A job is a record that the queue leases to this worker, and a settlement is the worker's result for it. The call Take
-fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions, and `Separation` makes room for jobs
-that must run alone. To *flush* is to send all settlements at once, and wait for their answers. While the event
-loop is blocked, `LeaseWatchdog` makes the calls of Settle.
+fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions, and `Separation` lets the worker become
+idle for jobs that must run alone. To *flush* is to send all settlements at once, and wait for their answers. While the
+event loop is blocked, `LeaseWatchdog` makes the calls of Settle.
 
 Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
 timeout, because the jobs in a response that nobody reads would wait for their leases. For that reason each Take
@@ -284,7 +284,7 @@ class QueueReader:
         call_on(self._session.loop, partial(separation.join, self.core))
 
     @property
-    def awaits_room(self) -> bool:
+    def awaits_idle(self) -> bool:
         """Whether the queue's next job waits for the worker's other jobs to end. Any thread may ask."""
         return self.separation.turn is self.core
 
@@ -327,7 +327,7 @@ class QueueReader:
     def _should_only_watch(self) -> bool:
         """Return whether a watch can replace the next Take: nothing has failed, and the reader has no work."""
         is_failing = self._error is not None or self._coordinator.failing_since_ms is not None
-        is_active = self._taking is not None or self.core.held or self.awaits_room
+        is_active = self._taking is not None or self.core.held or self.awaits_idle
         return self.is_fit and not (is_failing or is_active)
 
     async def _send_watch(self) -> None:

@@ -1,4 +1,4 @@
-"""A worker's part in finding the job that kills it (ADR 104). The coordinator decides, and the worker makes room. Pure.
+"""A worker's part in finding the job that kills it (ADR 104). The coordinator decides, and the worker obeys. Pure.
 
 A *suspect* is a job whose worker has died. If the answer to a Take says `suspect`, its job must run alone. If it has no
 job, such a job is next: that queue has the *turn*, and the worker takes nothing until its jobs have ended.
@@ -19,7 +19,7 @@ WORK_PER_WAIT = 10
 """An *accused* job starts beside no other. A worker that has waited in vain works on for so many times as long. Then it
 waits twice as long as before, so that the job's turn comes even if all others are long."""
 PROBE_MS = 250
-"""How often a worker that makes room asks whether the job is still next. Another worker may have taken it."""
+"""How often a worker that waits to be idle asks whether the job is still next. Another worker may have taken it."""
 IGNORED_MS = 2_000
 """How long other queues wait for one that has the turn, while the program asks for none of its jobs."""
 
@@ -33,14 +33,14 @@ class Ask(NamedTuple):
 
 
 class _Postponement(NamedTuple):
-    """A worker has stopped making room for a queue's job."""
+    """A worker has stopped waiting to be idle for a queue's job."""
 
     until_ms: int
     next_wait_ms: int
 
 
 class Separation:
-    """Makes room for the jobs that must run alone, among all queues of one worker. Times are monotonic."""
+    """Lets a worker become idle for the jobs that must run alone, among all its queues. Times are monotonic."""
 
     def __init__(self, count_tasks: Callable[[], int] = lambda: 0) -> None:
         self._count_tasks = count_tasks
@@ -73,7 +73,7 @@ class Separation:
         self._needs_more.pop(core, None)
 
     def runs_alone(self, lease: Lease) -> bool:
-        """Return whether the worker has made room for this job."""
+        """Return whether the worker has become idle for this job."""
         return self._alone is not None and self._alone[1] is lease
 
     def ask(self, core: WorkerCore, now_ms: int) -> Ask | None:
@@ -91,16 +91,16 @@ class Separation:
                 self.turn = None
             return None
         self._ignored_ms = NEVER_MS
-        has_room = self._has_room(now_ms)
+        is_idle = self._is_idle(now_ms)
         if self._is_empty():
             return Ask(most_wait_ms=0)
         if now_ms < self._probe_ms:
             return None
-        if has_room:
+        if is_idle:
             wait_ms = self._wait_ms(now_ms)
             self._postponed[core] = _Postponement(now_ms + WORK_PER_WAIT * wait_ms, 2 * wait_ms)
-        self._needs_more[core] = has_room
-        return Ask(is_busy=True, needs_more=has_room, most_wait_ms=0)
+        self._needs_more[core] = is_idle
+        return Ask(is_busy=True, needs_more=is_idle, most_wait_ms=0)
 
     def ask_for_batch(self, core: WorkerCore, now_ms: int, wait_ms: int, auto_extend_ms: int | None) -> Ask | None:
         """Like `ask`, for a program that polls. If it needs more, its leases are renewed once, for the work.
@@ -127,8 +127,8 @@ class Separation:
         """Give the jobs of an answer of `size` bytes to the core, or put them back untouched."""
         is_in_the_way = self.turn not in {None, core} or (self._is_alone(now_ms) and self._is_alone_elsewhere(core))
         # A queue may have joined the worker while this Take was under way.
-        lacks_room = is_suspect and len(self._cores) > 1 and bool(jobs) and not self._has_room(now_ms)
-        if is_in_the_way or lacks_room:
+        is_occupied = is_suspect and len(self._cores) > 1 and bool(jobs) and not self._is_idle(now_ms)
+        if is_in_the_way or is_occupied:
             for job in jobs:
                 core.settle(job.lease, UNTOUCHED, now_ms)
                 core.send_ms = 0
@@ -168,7 +168,7 @@ class Separation:
     def _is_empty(self) -> bool:
         return not (any(core.held for core in self._cores) or self._count_tasks())
 
-    def _has_room(self, now_ms: int) -> bool:
+    def _is_idle(self, now_ms: int) -> bool:
         """Return whether the worker has no jobs, or only such that may run for hours or wait for another job."""
         if (running := self._count_running()) != self._running:
             self._running, self._changed_ms = running, now_ms

@@ -1,4 +1,4 @@
-"""Refuses new groups for which there is no room, before they reach the Raft log. Pure.
+"""Refuses new groups that exceed a limit, before they reach the Raft log. Pure.
 
 Refused members ask again for as long as they run. Each of their commands would be written and applied by every node.
 The state machine checks the same limits, so this decides nothing else than it would.

@@ -751,8 +751,8 @@ class Controller:
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
         if self._new_groups.image is not self.view.image:
             self._new_groups = NewGroupCheck(self.view.image)
-        no_room = self._new_groups.refusal
-        results = [oversize_refusal(change, MAX_COMMAND_BYTES) or no_room(change) for change in request.changes]
+        limit_refusal = self._new_groups.refusal
+        results = [oversize_refusal(change, MAX_COMMAND_BYTES) or limit_refusal(change) for change in request.changes]
         fitting = [change for change, refusal in zip(request.changes, results, strict=True) if refusal is None]
         applied: list[metadata.ChangeResult] = []
         for command in group_commands(fitting, MAX_COMMAND_BYTES):

@@ -203,7 +203,7 @@ def of_metrics(node_id: int, left_out: Mapping[str, int]) -> Iterator[HealthCond
 
 
 def of_removed_groups(node_id: int, count: int, last: str, limit: str) -> Iterator[HealthCondition]:
-    """Yield the condition for groups that have made room with their offsets. `limit` names what was reached."""
+    """Yield the condition for groups that were evicted with their offsets. `limit` names what was reached."""
     yield condition("GROUPS_REMOVED", node_id=node_id, count=count, last=repr(last), full=limit)
 
 
@@ -212,7 +212,7 @@ def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
 
     Each condition ends at a lower threshold than it begins at, so a count that wavers is reported once.
     """
-    stops_programs = count.limit.stops_programs and not count.may_make_room
+    stops_programs = count.limit.stops_programs and not count.may_evict
     if stops_programs and count.reaches(STILL_REACHED_PERCENT if former == "LIMIT_REACHED" else 100):
         yield HealthCondition("LIMIT_REACHED", str(count), is_problem=True, limit=count.limit.label)
     elif count.reaches(RELIEF_PERCENT if former else WARNING_PERCENT):
@@ -243,10 +243,10 @@ def highest(limit: CountLimit, most: int, kind: str, counts: Iterable[tuple[int,
 
 
 def of_metadata(image: MetadataImage, idle_since_ms: int = 0) -> Iterator[Count]:
-    """Yield the counts that are the same on all nodes. A group that is empty since `idle_since_ms` may make room."""
+    """Yield the counts that are the same on all nodes. A group that is empty since `idle_since_ms` may be evicted."""
     schemas, users = image.schemas, image.access.users
     has_idle = any(not one.members and 0 < one.emptied_ms <= idle_since_ms for one in image.groups.values())
-    yield Count(CountLimit.GROUPS, len(image.groups), limits.MAX_GROUPS, may_make_room=has_idle)
+    yield Count(CountLimit.GROUPS, len(image.groups), limits.MAX_GROUPS, may_evict=has_idle)
     yield Count(CountLimit.QUEUES, len(image.queues), limits.MAX_QUEUES)
     yield Count(CountLimit.SUBJECTS, len(schemas.subjects), limits.MAX_SCHEMA_SUBJECTS)
     yield Count(CountLimit.SCHEMA_VERSIONS, schemas.versions, limits.MAX_SCHEMA_VERSIONS)

@@ -5,9 +5,9 @@ Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 
 from penstock.node.coordinators.group.client_assigned.core import ClientAssignedGroupCore
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
+from penstock.node.coordinators.group.eviction import GroupEvictor
 from penstock.node.coordinators.group.membership.join_request import check_group_id
 from penstock.node.coordinators.group.offsets.commit_validation import unknown_group
-from penstock.node.coordinators.group.room import GroupRoomMaker
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, CoordinatorKind
 from penstock.node.coordinators.internal_log.local_coordinators import LocalCoordinators as Local
@@ -24,16 +24,16 @@ class LocalGroupCoordinators(Local[GroupCoordinator]):
         super().__init__(
             _GROUPS, host, lambda partition, leader_epoch: GroupCoordinator(partition, leader_epoch, dependencies)
         )
-        self.room = GroupRoomMaker(self.all, dependencies)
+        self.evictor = GroupEvictor(self.all, dependencies)
 
     def tick(self, now_ms: int) -> None:
         """See LocalCoordinators."""
         super().tick(now_ms)
-        self.room.tick(now_ms)
+        self.evictor.tick(now_ms)
 
     def close(self) -> None:
         """See LocalCoordinators."""
-        self.room.close()
+        self.evictor.close()
         super().close()
 
     def find(self, group_id: str) -> GroupCoordinator:

@@ -91,7 +91,7 @@ class CoordinatorBatchBuilder[Record](ABC):
     def on_record(self, record: Record) -> None:
         """Called with each record of the batch, in order."""
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether another write may be added."""
         return self.size < BATCH_BYTES and len(self.keys) < BATCH_RECORDS
 
@@ -121,9 +121,9 @@ class _Restatement[Record]:
         self._has_more = True
 
     def build(self, view: CoordinatorBatchBuilder[Record]) -> Sequence[Record]:
-        while view.has_room() and (record := next(self._records, None)) is not None:
+        while view.has_capacity() and (record := next(self._records, None)) is not None:
             view.add_to_log(record)
-        self._has_more = not view.has_room()
+        self._has_more = not view.has_capacity()
         return []
 
     def on_result(self, error: PenstockError | None) -> bool:
@@ -211,7 +211,7 @@ class CoordinatorLogWriter[Record]:
         self._queue.extendleft(reversed(self._to_retry))
         self._to_retry.clear()
         batch = self._new_batch()
-        while self._queue and batch.has_room() and not (batch.keys and self._queue[0].starts_batch):
+        while self._queue and batch.has_capacity() and not (batch.keys and self._queue[0].starts_batch):
             batch.add_write(self._queue.popleft())
         if not batch.keys:
             self._busy = False

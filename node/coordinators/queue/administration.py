@@ -364,7 +364,7 @@ async def _open_through(
 ) -> None:
     """Move a partition's cursor past these jobs, because only an open job can be changed. The highest comes first.
 
-    The cursor stays below a job only if that has no committed record, or the queue has no room for all up to it.
+    The cursor stays below a job only if that has no committed record, or the queue cannot open all up to it.
     """
     while partition.cursor <= jobs[0].offset and not partition.is_full:
         if loop_s() >= deadline_s:

@@ -168,15 +168,15 @@ class QueueCoordinatorCore:
 
     def submit(self, call: WorkerCall) -> None:
         """Accept a worker's call. Raises OVERLOADED."""
-        self._check_room()
+        self._check_capacity()
         self._inputs.append(new(_Input, (partial(self._receive, call), call.reply, call.arrived_ms)))
 
     def operate(self, name: str, queue_id: int, operation: Callable[[Queue], object], reply: Reply) -> None:
         """Run an operation on a queue in the next step. `operation` raises PenstockError before any effect."""
-        self._check_room()
+        self._check_capacity()
         self._inputs.append(_Input(partial(self._operate, name, queue_id, operation, reply), reply))
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         if len(self._inputs) >= WAITING_INPUTS:
             text = f"{WAITING_INPUTS} calls are already waiting for this coordinator; try again later"
             raise PenstockError(Reason.OVERLOADED, text)

@@ -323,7 +323,7 @@ def reset(
     queue.check_unused()
     image = queue.context.coordinator.image
     topics = [topic_named(image, *named) for named in {(one.topic, one.topic_id): None for one in offsets}]
-    queue.check_room(topics)
+    queue.check_capacity(topics)
     forgotten_partitions = [
         one for name in forgotten for one in queue.partitions.get(image.topic_ids.get(name, b""), ())
     ]
@@ -522,7 +522,7 @@ class StatePosition(NamedTuple):
 
 def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage, StatePosition | None]:
     """Return a page of cursors and open jobs, and where the next one begins."""
-    page, room, image = v1.QueueStatePage(), STATE_PAGE_JOBS, queue.context.coordinator.image
+    page, jobs_left, image = v1.QueueStatePage(), STATE_PAGE_JOBS, queue.context.coordinator.image
     retired = _retired(queue)
     for (topic_id, index), offset in sorted(queue.retried.items()) if position == StatePosition() else ():
         if topic_id in image.topics:  # a retry may end after its topic was deleted
@@ -530,7 +530,7 @@ def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage
     for name, partition in _named(queue):
         if (name, partition.index) < position[:2]:
             continue
-        if room <= 0:
+        if jobs_left <= 0:
             return page, StatePosition(name, partition.index)
         cursor, first = partition.cursor, 0
         state = page.partitions.add(topic=name, topic_id=partition.topic_id, partition=partition.index)
@@ -541,14 +541,14 @@ def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage
         state.floor = min(partition.floor, max(0, cursor))  # a purge may have passed the cursor of an earlier page
         jobs = [
             one
-            for one in islice(_ascending(queue, partition, partition.entries, first), room + 1)
+            for one in islice(_ascending(queue, partition, partition.entries, first), jobs_left + 1)
             if one.offset < cursor
         ]
-        unfinished = (one for one in jobs[:room] if not one.is_done)
+        unfinished = (one for one in jobs[:jobs_left] if not one.is_done)
         state.jobs.extend(map(partial(_open_job, _letter_topic_id(queue, partition.topic_id)), unfinished))
-        if len(jobs) > room:
-            return page, StatePosition(name, partition.index, jobs[room].offset, cursor)
-        room -= 1 + len(jobs)
+        if len(jobs) > jobs_left:
+            return page, StatePosition(name, partition.index, jobs[jobs_left].offset, cursor)
+        jobs_left -= 1 + len(jobs)
     return page, None
 
 
@@ -595,7 +595,7 @@ def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *
         queue.check_unused(with_letters=False)
     image, coordinator = queue.context.coordinator.image, queue.context.coordinator
     topics = {name: topic_named(image, name) for name in {one.topic: None for one in page.partitions}}
-    queue.check_room(list(topics.values()))
+    queue.check_capacity(list(topics.values()))
     for state in page.partitions:
         _check_state(state, topics[state.topic], queue, is_copy=is_copy)
     check_count("jobs", jobs := sum(len(state.jobs) for state in page.partitions), STATE_PAGE_JOBS)

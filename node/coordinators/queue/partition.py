@@ -71,7 +71,7 @@ LETTER_BATCH_RECORDS = 100
 LETTER_BATCH_BYTES = 256 * 1024
 LETTER_BYTES = 1024
 """A dead letter is at most this much larger than its record and its reason."""
-ROOM_FACTOR = 10
+FREE_SLOTS_FACTOR = 10
 """One of several partitions may have at most this many open jobs for each free slot in its queue (rule 57)."""
 SOON_MS = 10 * 60_000
 """Jobs that are due later than this get no more than a quarter of the cache."""
@@ -238,7 +238,7 @@ class CoordinatorContext:
         return 2 * self.cached_bytes < self.cache_limit
 
     def is_too_early(self, entry: Entry) -> bool:
-        """Whether a delayed job is due so late that its content should not take up room in the cache."""
+        """Whether a delayed job is due so late that its content should not take up memory in the cache."""
         return entry.due_ms > self.wall_ms + SOON_MS and 4 * self.cached_bytes >= self.cache_limit
 
 
@@ -627,11 +627,11 @@ class QueuePartition:
 
     @property
     def is_full(self) -> bool:
-        """Whether no further record may become open here. It leaves room for the other partitions (rule 57)."""
+        """Whether no further record may become open here. It leaves slots for the other partitions (rule 57)."""
         if self.has_unordered:
             return True
         queue, free_slots = self.queue, self.queue.info.settings.max_open - self.queue.open_jobs
-        if queue.is_full or (queue.partitions > 1 and len(self.entries) >= ROOM_FACTOR * free_slots):
+        if queue.is_full or (queue.partitions > 1 and len(self.entries) >= FREE_SLOTS_FACTOR * free_slots):
             return len(self.entries) >= self.reserve or self._coordinator.open_jobs >= self._coordinator.open_limit
         return False
 
@@ -711,7 +711,7 @@ class QueuePartition:
         return self._first_of(self.suspects)
 
     def _first_of(self, heap: list[Any]) -> Entry | None:
-        """Return the first job of `_ready` or `suspects` that can be leased, if this step has room for it."""
+        """Return the first job of `_ready` or `suspects` that can be leased, if it fits into this step."""
         suspects, most = self.queue.suspects, self.queue.info.settings.max_deliveries
         while heap and self._coordinator.changes < 2 * STEP_CHANGES:
             first = heap[0]
@@ -730,7 +730,7 @@ class QueuePartition:
         return None
 
     def give(self, entry: Entry, delivery: Delivery) -> bool:
-        """Lease a waiting job whose content is cached. Return False if the delivery has no room for it."""
+        """Lease a waiting job whose content is cached. Return False if it does not fit into the delivery."""
         if delivery.jobs and entry.size > delivery.bytes_left:
             return False
         self._leave(entry)
@@ -893,10 +893,10 @@ class QueuePartition:
             self._discard(entry)
 
     def cache(self, entry: Entry, content: JobContent) -> None:
-        """Keep the content of an open job that was read again, if it is needed now or there is room."""
+        """Keep the content of an open job that was read again, if it is needed now or the cache has capacity."""
         coordinator = self._coordinator
-        has_room = coordinator.has_spare_cache and not coordinator.is_too_early(entry)
-        if entry.offset not in self._contents and (has_room or self._may_give(entry)):
+        has_capacity = coordinator.has_spare_cache and not coordinator.is_too_early(entry)
+        if entry.offset not in self._contents and (has_capacity or self._may_give(entry)):
             self._contents[entry.offset] = content
             coordinator.cached_bytes += content.size + CACHED_BYTES
             self._offer(entry)
@@ -989,7 +989,7 @@ class QueuePartition:
         self.queue.to_plan[self] = None
 
     def sweep(self) -> bool:
-        """Drop waiting entries that are purged or deleted, as far as this step has room. Return whether none is left.
+        """Drop waiting entries that are purged or deleted, as many as fit into this step. Return whether none is left.
 
         Leases go on (rule 48), and dead letters are still written.
         """

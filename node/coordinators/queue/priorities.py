@@ -216,13 +216,13 @@ class Ranking:
 
         The delivery is complete if the next job does not fit. That job then begins a later one.
         """
-        turns, room, before = level.turns, delivery.jobs_left, len(delivery.jobs)
-        delivery.jobs_left = min(room, most)
+        turns, jobs_left, before = level.turns, delivery.jobs_left, len(delivery.jobs)
+        delivery.jobs_left = min(jobs_left, most)
         if not turns.give_again(delivery):
             turns.give(delivery)
         given = len(delivery.jobs) - before
-        is_complete = given == room or (given < most and bool(turns.partitions))
-        delivery.jobs_left = 0 if is_complete else room - given
+        is_complete = given == jobs_left or (given < most and bool(turns.partitions))
+        delivery.jobs_left = 0 if is_complete else jobs_left - given
         owed = self._priorities.owed
         if level.priority in owed:
             has_jobs = level.elsewhere or self._has_jobs(level)

@@ -268,11 +268,11 @@ class Queue:
     def meet(self, topic: TopicInfo, cursors: Sequence[int] = ()) -> None:
         """Start to read a topic, unless its name is known. Partitions without a cursor begin at their log start."""
         if topic.name not in self.topics:
-            self.check_room([topic])
+            self.check_capacity([topic])
             self._begin(topic, cursors)
 
-    def check_room(self, topics: Sequence[TopicInfo]) -> None:
-        """Raise an error if the queue has no room for those of these topics that are new to it."""
+    def check_capacity(self, topics: Sequence[TopicInfo]) -> None:
+        """Raise an error if the queue cannot take those of these topics that are new to it."""
         new = [topic for topic in topics if topic.name not in self.topics]
         for topic in new:
             self._check_source(topic)
@@ -625,14 +625,14 @@ class Queue:
         """Add a partition's suspects to a delivery. Return the next one if the worker may not have it."""
         suspects = self.context.suspects
         while delivery.jobs_left and (entry := partition.next_suspect()):
-            needs_room = request.is_busy and suspects.is_accused(entry) and suspects.runs_alone(request, entry)
-            if needs_room and request.needs_more:  # its jobs may run for hours, so it goes on with others
+            needs_idle_worker = request.is_busy and suspects.is_accused(entry) and suspects.runs_alone(request, entry)
+            if needs_idle_worker and request.needs_more:  # its jobs may run for hours, so it goes on with others
                 break
-            if not (needs_room or suspects.admits(request, entry)):
+            if not (needs_idle_worker or suspects.admits(request, entry)):
                 return entry
             delivery.is_suspect = suspects.runs_alone(request, entry)
-            lacks_room = request.is_busy and not request.needs_more
-            if not (delivery.is_suspect and lacks_room):
+            is_occupied = request.is_busy and not request.needs_more
+            if not (delivery.is_suspect and is_occupied):
                 if not partition.give(entry, delivery):
                     break
                 if request.is_busy:

@@ -208,9 +208,9 @@ class ReadPlanner:
     def _ahead_rule(self) -> Callable[[QueuePartition], bool]:
         """Return what tells whether a partition may be read although no call needs it yet."""
         queue = self._queue
-        has_spare_cache, has_room = queue.coordinator.has_spare_cache, queue.ahead_bytes < QUEUE_AHEAD_BYTES
-        if has_room or not has_spare_cache or queue.priorities < 2:
-            return lambda _: has_spare_cache and has_room
+        has_spare_cache, has_capacity = queue.coordinator.has_spare_cache, queue.ahead_bytes < QUEUE_AHEAD_BYTES
+        if has_capacity or not has_spare_cache or queue.priorities < 2:
+            return lambda _: has_spare_cache and has_capacity
         ahead_bytes = Counter[int]()
         for partition in queue.offering:
             ahead_bytes[partition.priority] += partition.ahead_bytes
@@ -360,7 +360,7 @@ class ReadPlanner:
             partition.take_ahead(result.contents, result.next_offset, result.last_epoch)
 
     def _fitting(self, read: QueueRead, result: ReadResult) -> ReadResult:
-        """Cut a result to the room in the cache. A call that waits gets a little in any case, so that none starves."""
+        """Cut a result to what fits the cache. A call that waits gets a little in any case, so that none starves."""
         coordinator = self._queue.coordinator
         free_bytes = coordinator.cache_limit - coordinator.cached_bytes
         is_needed = read.is_backlog and (coordinator.has_spare_cache or self._is_needed(read.partition))

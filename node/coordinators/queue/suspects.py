@@ -147,11 +147,11 @@ class Suspects:
         return request.needs_more
 
     def runs_alone(self, request: WorkerRequest, entry: OpenJob) -> bool:
-        """Whether a worker with handlers must make room for a job that is kept apart."""
+        """Whether a worker with handlers must become idle for a job that is kept apart."""
         return not request.is_batch and self.is_last(entry) and request.worker not in self._trusted
 
     def must_wait(self, request: WorkerRequest, refused: OpenJob | None = None) -> bool:
-        """Whether a call gets no job at all, as its worker runs an accused job, or makes room for the refused one.
+        """Whether a call gets no job at all, as its worker runs an accused job, or idles for the refused one.
 
         A worker that settles all its jobs together needs no help to get empty, and may wait for a full batch.
         """

@@ -113,7 +113,7 @@ class TransactionCoordinatorDependencies:
     most_ids: int = MAX_TRANSACTIONAL_IDS
     """The limit on transactional ids, for all coordinators together."""
     keep_ms: int = EXPIRY_MS
-    """An id that was used within this time is not forgotten to make room."""
+    """An id that was used within this time is not evicted."""
     is_own_producer_id: Callable[[int], bool] = lambda _: True
     """Returns False for a producer id that another cluster may have too."""
     admission: Callable[[str], AbstractAsyncContextManager[None]] = lambda _: nullcontext()
@@ -490,7 +490,7 @@ class TransactionCoordinator(BaseCoordinator):
         wall_ms = self._dependencies.wall.trusted_ms()
         if wall_ms is None:  # rule 30
             return
-        self._act(self._core.make_room(wall_ms, self._dependencies.keep_ms, now_ms))
+        self._act(self._core.evict(wall_ms, self._dependencies.keep_ms, now_ms))
         if now_ms >= self._expire_ms:
             writes = self._core.expire(wall_ms - self._dependencies.expiry_ms, now_ms)
             if len(writes) < EXPIRED_AT_ONCE:  # otherwise the next tick goes on

@@ -491,7 +491,7 @@ class TransactionCoordinatorCore:
         request, expired = ExpireTransactionalIdEvent(before_ms), list(islice(old, EXPIRED_AT_ONCE))
         return [action for name in expired for action in self._take(name, request, None, now_ms)]
 
-    def make_room(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
+    def evict(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
         """If there are too many ids, forget deleted ones, and then those that were unused for more than `keep_ms`.
 
         One call looks at no more than EXPIRED_AT_ONCE ids. It stops at the first that was used within `keep_ms`, but

@@ -96,7 +96,7 @@ class TransactionalIdQuota:
         return [(name, new.prefix) for name, new in self._new.items() if new.answered.is_set() and not new.reached]
 
     def on_grants(self, grants: Iterable[controller.TransactionalIdGrant]) -> None:
-        """Take the answer to a heartbeat. Ids wait on if the room is only held by grants that may remain unused."""
+        """Take the answer to a heartbeat. Ids wait on if the quota is only held by grants that may remain unused."""
         by_prefix = {grant.prefix: grant for grant in grants} if self._waiting else {}
         for prefix, waiting in list(self._waiting.items()):
             usage, grant = self._usage(prefix), by_prefix.get(prefix, controller.TransactionalIdGrant())

@@ -403,18 +403,18 @@ class TransactionPeerServerStream:
 
     def _take(self, request: pb.ExchangeTransactionsRequest) -> None:
         for question in request.questions:
-            if self._has_room():
+            if self._has_capacity():
                 task = self._questions.work_on(question_of(question))
                 task.add_done_callback(partial(self._answered, question.number))
             else:
                 self._response.answers.append(_numbered(answer_message(_too_many()), question.number))
         for end in request.ends:
-            if self._has_room():
+            if self._has_capacity():
                 self._ends.work_on(end_of(end)).add_done_callback(partial(self._ended, end.number))
             else:
                 self._response.results.append(_numbered(ended_message(_too_many()), end.number))
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         if self._unfinished >= MAX_UNFINISHED_ITEMS:
             self._changed.set()
             return False

@@ -197,7 +197,7 @@ class TransactionStateTable:
         return iter(self._dispensable.items())
 
     def deleted(self) -> Iterator[str]:
-        """Yield the ids that were deleted, oldest first. No quota bounds them, so they are the first to make room."""
+        """Yield the ids that were deleted, oldest first. No quota bounds them, so they are evicted first."""
         return iter(self._deleted)
 
     def committed_since(self, transactional_id: str) -> int:

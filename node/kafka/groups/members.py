@@ -250,7 +250,7 @@ class KafkaGroupMembers:
             except PenstockError as error:
                 if error.reason is not Reason.INSTANCE_IN_USE or loop_s() >= deadline:
                     raise
-                if self._make_room(error.metadata["member_id"], connection):
+                if self._evict_holder(error.metadata["member_id"], connection):
                     continue
             await self._shell.wait_for_change(RETRY_S)
 
@@ -259,7 +259,7 @@ class KafkaGroupMembers:
         wanted = joining.member
         holder = self.holder(wanted.instance_id) if wanted.instance_id else ""
         if holder != wanted.member_id and self._is_being_removed(holder):
-            self._make_room(holder, connection)
+            self._evict_holder(holder, connection)
         # A client that joins without partitions has stopped reading for its former members on this connection too.
         for member in () if joining.reads else list(_members_of(connection)):
             if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
@@ -274,7 +274,7 @@ class KafkaGroupMembers:
         member.order.accepts(connection.id)  # records the connection as the member's newest
         return member
 
-    def _make_room(self, member_id: str, connection: ConnectionState) -> bool:
+    def _evict_holder(self, member_id: str, connection: ConnectionState) -> bool:
         """Make the holder of an instance_id leave, unless it may run on another connection. Return whether it did."""
         holder = self._known(member_id)
         if holder is None:

@@ -94,7 +94,7 @@ class KafkaListenerState[C: ListedConnection]:
         """Return why a connection gets none of the headroom beyond the limit. `user` is None before a login."""
         others = [other for other in self.connections.values() if other is not connection]
         own = 0 if user is None else sum(other.user == user for other in others)
-        if shares.has_room(self.services.config.limits.kafka_connections, len(others), own):
+        if shares.gets_share(self.services.config.limits.kafka_connections, len(others), own):
             return None
         return f"{len(others)} connections are open" + ("" if user is None else f", {own} of them for user {user!r}")
 

@@ -43,16 +43,16 @@ NO_REFUSAL = Refusal(ErrorCode.NONE, None)
 
 
 def actions_of(
-    partition: TopicPartition, ranges: Sequence[AcknowledgedRange], room: int
+    partition: TopicPartition, ranges: Sequence[AcknowledgedRange], limit: int
 ) -> list[tuple[JobPosition, int]]:
-    """Return each acknowledged job of a partition with its action, at most `room`. Raises INVALID_ARGUMENT."""
+    """Return each acknowledged job of a partition with its action, at most `limit`. Raises INVALID_ARGUMENT."""
     job_actions: list[tuple[JobPosition, int]] = []
     previous_last = -1
     for first, last, types in ranges:
         count = last - first + 1
         if first <= previous_last or count < 1:
             raise _invalid(f"the acknowledged offsets {first} to {last} do not ascend from {previous_last + 1}")
-        if len(job_actions) + count > room:
+        if len(job_actions) + count > limit:
             raise _invalid(f"the request acknowledges more than {MAX_SETTLEMENTS} offsets, the limit")
         if len(types) not in {1, count}:
             raise _invalid(f"the {count} offsets from {first} on have {len(types)} types of acknowledgement")

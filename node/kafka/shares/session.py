@@ -20,7 +20,7 @@ from penstock.node.coordinators.queue.messages import AGAIN, EXTEND, Job, Settle
 from penstock.node.guard.access.identity import ANONYMOUS_USER
 from penstock.node.kafka.connection_order import StaleConnectionFence
 from penstock.node.kafka.errors import ErrorCode
-from penstock.node.process.shares import has_room
+from penstock.node.process.shares import gets_share
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_WORKER_NAME, UNSETTLED_REASON
 
 OPENS, CLOSES = 0, -1
@@ -161,7 +161,7 @@ class ShareSessions:
         if session is None:
             if len(self._sessions) >= MAX_SESSIONS:
                 self._evict(now_ms)
-            if not has_room(MAX_SESSIONS, len(self._sessions), own := self._user_sessions[user]):
+            if not gets_share(MAX_SESSIONS, len(self._sessions), own := self._user_sessions[user]):
                 text = f"this node has {len(self._sessions)} share sessions already, {own} of them for user {user!r}"
                 raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
             self._user_sessions[user] += 1
@@ -184,7 +184,7 @@ class ShareSessions:
             while self._partitions > MAX_PARTITIONS and self._evict(now_ms):
                 pass
             own = self._user_partitions[user]
-            if len(session.partitions) < before or has_room(MAX_PARTITIONS, self._partitions - 1, own - 1):
+            if len(session.partitions) < before or gets_share(MAX_PARTITIONS, self._partitions - 1, own - 1):
                 return
             text = f"the share sessions of a node may have {MAX_PARTITIONS} partitions, and user {user!r} wants {own}"
         self._drop(request.key)

@@ -34,7 +34,7 @@ from penstock.node.network.loop_grpc.whole_calls import (
 )
 from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
-from penstock.node.process.shares import has_room, with_headroom
+from penstock.node.process.shares import gets_share, with_headroom
 from penstock.protocol.address import Address, unmapped
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.http2.connection import ALL_FRAMES, LINGER_S, Http2Connection
@@ -437,7 +437,7 @@ class _ServerConnection(Http2Connection[ServerSession]):
         if self not in server.connections:
             return
         others, own = len(server.connections) - 1, server.users[user]
-        if self._is_beyond_limit and not has_room(server.limits.connections, others, own):
+        if self._is_beyond_limit and not gets_share(server.limits.connections, others, own):
             if not self._is_draining:
                 self.drain()
             text = f"this node has {others} connections already, {own} of them for user {user!r}"

@@ -36,7 +36,7 @@ class Deferred(Enum):
     """The result for a key that was passed over, so that it holds up no other."""
 
     SLOW = "its newest candidate is in the tier, damaged, undecided, aborted or gone"
-    NO_ROOM = "the answer is full"
+    ANSWER_FULL = "the answer is full"
 
 
 Latest = FoundRecord | Deferred | None
@@ -52,7 +52,7 @@ class OpenRecordError(Exception):
         self.transaction, self.offset = transaction, offset
 
 
-class Room:
+class AnswerBudget:
     """The bytes of records that one answer may still take. The record that exceeds them is the last one."""
 
     __slots__ = ("left",)
@@ -86,10 +86,13 @@ def _name(log: LedLog, key: bytes) -> Hashable:
 class KeyLookup:
     """The search of one call, or of one round of calls, in one partition."""
 
-    def __init__(self, log: LedLog, view: LogView, room: Room | None) -> None:
-        """Without `room`, the records are not encoded."""
+    def __init__(self, log: LedLog, view: LogView, budget: AnswerBudget | None) -> None:
+        """Without `budget`, the records are not encoded."""
         self.log, self.view = log, view
-        self._room, self._partition = room or Room(), None if room is None else log.partition.key.partition
+        self._budget, self._partition = (
+            budget or AnswerBudget(),
+            None if budget is None else log.partition.key.partition,
+        )
         self._committed: set[TransactionKey] = set()
         self._left_out: set[TransactionKey] = set()
         """The undecided transactions that were not committed at some time after the view was taken."""
@@ -121,22 +124,22 @@ class KeyLookup:
             await self._renew()
 
     async def _newest_candidates(self, keys: Sequence[bytes]) -> list[Latest]:
-        log, view, room, partition = self.log, self.view, self._room, self._partition
+        log, view, budget, partition = self.log, self.view, self._budget, self._partition
         candidates = await log.index.offsets(keys, range(view.start, view.end), 1, newest_first=True)
         log.check_leading()
-        found: list[Latest] = [Deferred.NO_ROOM if one else None for one in candidates]
+        found: list[Latest] = [Deferred.ANSWER_FULL if one else None for one in candidates]
         wanted = sorted([(one[0], position) for position, one in enumerate(candidates) if one])
         offsets, done = [offset for offset, _ in wanted], 0
-        while done < len(wanted) and room.left > 0:
+        while done < len(wanted) and budget.left > 0:
             for opened in await log.open(view, offsets[done:]):
                 offset, position = wanted[done]
                 done += 1
                 if opened is None or (view.undecided and view.is_undecided(opened.batch)):
                     found[position] = Deferred.SLOW
-                elif room.left > 0:
+                elif budget.left > 0:
                     record = opened.find(keys[position], offset, partition)
                     found[position] = record or Deferred.SLOW
-                    room.left -= len(record.encoded) if record else 0
+                    budget.left -= len(record.encoded) if record else 0
         return found
 
     # ---- one key, however long it takes
@@ -150,7 +153,7 @@ class KeyLookup:
                 pass
             else:
                 if not self._is_in_doubt(is_absent=found is None):
-                    self._room.left -= len(found.encoded) if found else 0
+                    self._budget.left -= len(found.encoded) if found else 0
                     return found
             await self._renew()
 

@@ -74,7 +74,7 @@ class _Pool:
     used_bytes: int = 0
     loads: OrderedDict[tuple[str, int], _Load] = field(default_factory=OrderedDict)
 
-    def make_room(self, size: int) -> bool:
+    def evict_for(self, size: int) -> bool:
         """Evict the least recently used parts until `size` more bytes fit. Return whether they do."""
         while self.used_bytes and self.used_bytes + size > self.limit_bytes:
             idle = (key for key, load in self.loads.items() if load.value is not None and load.reader is None)
@@ -121,10 +121,10 @@ class TierCache:
         """
         key, pool = (part.path, part.position), self._directories if part.is_directory else self._blocks
         load = pool.loads.get(key)
-        if load is None and not self._make_room(pool, part.length, reader):
+        if load is None and not self._evict_for(pool, part.length, reader):
             if wake is None:
                 return None
-            if not (self._release_read_ahead(reader) and self._make_room(pool, part.length, reader)):
+            if not (self._release_read_ahead(reader) and self._evict_for(pool, part.length, reader)):
                 self._waiting.setdefault(reader, {})[wake] = None
                 return None
         load = load or self._begin(pool, part, reader)
@@ -137,12 +137,12 @@ class TierCache:
         value: Value | None = load.value
         return value
 
-    def _make_room(self, pool: _Pool, size: int, reader: Hashable | None) -> bool:
+    def _evict_for(self, pool: _Pool, size: int, reader: Hashable | None) -> bool:
         """Return whether a load may begin. Held blocks alone never keep out a search or a single read."""
         if reader is None:
-            return pool.make_room(size) or (pool is self._blocks and pool.used_bytes == self._held_bytes)
+            return pool.evict_for(size) or (pool is self._blocks and pool.used_bytes == self._held_bytes)
         fits = not self._held_bytes or self._held_bytes + size <= HELD_SHARE * pool.limit_bytes
-        return fits and self._held[reader] < WINDOW and pool.make_room(size)
+        return fits and self._held[reader] < WINDOW and pool.evict_for(size)
 
     def _release_read_ahead(self, reader: Hashable | None) -> bool:
         """End a reader's holds of blocks that it has not asked for, and return whether it had any.
@@ -158,12 +158,12 @@ class TierCache:
         return bool(unwanted)
 
     def may_read_ahead(self, reader: Hashable) -> bool:
-        """Return whether a reader has room for a block that it has not asked for yet."""
-        has_room = self._held[reader] < WINDOW and 2 * self._held_bytes < self._blocks.limit_bytes
-        return has_room and reader not in self._waiting
+        """Return whether a reader has capacity for a block that it has not asked for yet."""
+        has_capacity = self._held[reader] < WINDOW and 2 * self._held_bytes < self._blocks.limit_bytes
+        return has_capacity and reader not in self._waiting
 
     def release(self, part: Part[Any]) -> None:
-        """Allow a part to be evicted, and wake the next reader that waits for room."""
+        """Allow a part to be evicted, and wake the next reader that waits for memory."""
         load = self._blocks.loads.get((part.path, part.position))
         if load is not None and load.reader is not None:
             reader = load.reader

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from penstock.internal.v1 import keys_pb2 as pb
 from penstock.node.partitions.keys.conditional_append import until_decided
 from penstock.node.partitions.keys.led_log import LedLog, ViewOutdatedError
-from penstock.node.partitions.keys.lookup import Deferred, EmptySpans, KeyLookup, Latest, OpenRecordError, Room
+from penstock.node.partitions.keys.lookup import AnswerBudget, Deferred, EmptySpans, KeyLookup, Latest, OpenRecordError
 from penstock.node.partitions.keys.opened_batches import OpenedBatchCache
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.keys.calls import all_of
@@ -105,7 +105,7 @@ class LeaderKeyReader:
         for log in logs:
             view = await log.view()
             if positions := answer.positions_for(log):
-                searches.append((KeyLookup(log, view, answer.room), positions))
+                searches.append((KeyLookup(log, view, answer.budget), positions))
         if searches:
             left, tasks = iter(searches), min(LOOKUPS_AT_ONCE, 1 + len(searches) // LOOKUPS_AT_ONCE)
             await all_of([self._search(left, answer) for _ in range(tasks)])
@@ -117,7 +117,7 @@ class LeaderKeyReader:
             keys = [answer.keys[position] for position in positions]
             found = await lookup.latest_of_all(keys)
             for at in range(len(keys)) if answer.is_alone else ():
-                if found[at] is Deferred.SLOW and (answer.room is None or answer.room.left > 0):
+                if found[at] is Deferred.SLOW and (answer.budget is None or answer.budget.left > 0):
                     found[at] = await lookup.latest(keys[at], self._decisions.is_committed, self._logs.empty_spans)
             answer.add(lookup.log, positions, found)
 
@@ -132,7 +132,7 @@ class LeaderKeyReader:
             try:
                 async with self._single_read(topic, (log,)):
                     confirmation = self._confirmer.begin((log.partition,))  # rule 128
-                    lookup = KeyLookup(log, await log.view(), Room())
+                    lookup = KeyLookup(log, await log.view(), AnswerBudget())
                     lookup.may_end_from = may_end_from
                     records, rest = await lookup.history(
                         request.key, span, request.max_records, is_committed, newest_first=request.newest_first
@@ -165,7 +165,9 @@ class _Answer:
     def __init__(self, request: pb.ReadKeysRequest) -> None:
         self.keys, self.is_alone, self.response = request.keys[:], request.is_alone, pb.ReadKeysResponse()
         self._homes, self._count, self._only_strays = request.homes[:], request.partition_count, request.only_strays
-        self.room = None if self._only_strays else Room(KEY_ANSWER_BYTES) if len(self.keys) > 1 else Room()
+        self.budget = (
+            None if self._only_strays else AnswerBudget(KEY_ANSWER_BYTES) if len(self.keys) > 1 else AnswerBudget()
+        )
         self._by_home: dict[int, list[int]] = {}
         for position, home in enumerate(() if self._only_strays else self._homes):
             self._by_home.setdefault(home, []).append(position)

@@ -255,7 +255,7 @@ def _listed(items: Iterator[str]) -> Iterator[bytes]:
 
 
 MAX_CONNECTIONS = 500
-"""The maximum number of users' connections. Above it, the oldest idle one is closed to make room for a new one."""
+"""The maximum number of users' connections. Above it, the oldest idle one is closed for a new one."""
 
 
 class SchemaRegistryListener(HttpListener):

@@ -97,7 +97,7 @@ class GroupLagStats:
         self, request: pb.GetGroupLagsRequest, group_ids: Sequence[str], *, is_exact: bool
     ) -> dict[str, pb.MeasuredGroup]:
         found: dict[str, pb.MeasuredGroup] = {}
-        listed, room = set(request.group_ids[: request.with_partitions]), MAX_LISTED_PARTITIONS
+        listed, rows_left = set(request.group_ids[: request.with_partitions]), MAX_LISTED_PARTITIONS
         batches = self._batches(group_ids, request.topic_ids, EXACT_BATCH if is_exact else BOUNDS_BATCH)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(EXACT_S if is_exact else BOUNDS_S), contextlib.aclosing(batches):
@@ -107,9 +107,9 @@ class GroupLagStats:
                         await self.pace.admit(PARTITION_ITEMS * (1 + len(group.rows)))
                         group_id, rows = group.entry.group_id, without_unused(group.metadata, group.rows)
                         found[group_id] = pb.MeasuredGroup(group=group.entry, lag=lag_message(rows))
-                        if group_id in listed and len(rows) <= room:
+                        if group_id in listed and len(rows) <= rows_left:
                             found[group_id].partitions.extend(map(partition_message, rows))
-                            room -= len(rows)
+                            rows_left -= len(rows)
         return found
 
     async def _batches(

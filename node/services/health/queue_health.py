@@ -111,7 +111,7 @@ class QueueHealthMonitor:
                     conditions.append(_about(queue, "JOBS_GIVEN_UP", f"has given up {jobs}"))
                 conditions += _of_held_keys(queue)
                 if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
-                    conditions += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
+                    conditions += (*self._of_limits(queue), *self._of_letters(queue), *self._of_reads(queue))
                     # Each warning is a reason and a text.
                     conditions += (_about(queue, *one) for one in queue.warnings() if self._has_lasted((queue, one[0])))
                 yield QUEUE_ITEMS + sum(map(len, queue.partitions.values()))
@@ -122,7 +122,7 @@ class QueueHealthMonitor:
         since_ms = self._present.since_ms[key] = self._former.since_ms.get(key, self._rounds.now_ms)
         return self._rounds.now_ms - since_ms >= self._patience_ms
 
-    def _of_room(self, queue: Queue) -> Iterator[HealthCondition]:
+    def _of_limits(self, queue: Queue) -> Iterator[HealthCondition]:
         """Check whether a queue has reached its limit of open jobs, or of unwritten dead letters ("dying" jobs).
 
         The node's limit of open jobs stops all its queues, so it is not reported here but once, as a reached limit.

@@ -65,7 +65,7 @@ class TakeStreamInterceptor(grpc.aio.ServerInterceptor):
 
     async def _work(self, take: Any, _: object, context: Context) -> None:
         if (call := budgeted(context)) is not None:
-            call.reads_ahead = False  # the room for that is for producers
+            call.reads_ahead = False  # the memory for that is for producers
         await context.send_initial_metadata((STREAM_OPEN,))
         request: Any
         while (request := await context.read()) is not grpc.aio.EOF:

@@ -128,9 +128,9 @@ STEP_S = 0.05
 MOST_S = 0.25
 
 
-def gathering_s(unacknowledged: int, fetched: int, room: int) -> float:
+def gathering_s(unacknowledged: int, fetched: int, most: int) -> float:
     """Return how long to wait for more records. The caller stops waiting once all responses are acknowledged.
 
-    `unacknowledged` counts responses, `fetched` the records that are ready, `room` those that fit in a response.
+    `unacknowledged` counts responses, `fetched` the records that are ready, `most` those that fit in a response.
     """
-    return 0.0 if fetched >= room or room == 1 else min(unacknowledged * STEP_S, MOST_S)
+    return 0.0 if fetched >= most or most == 1 else min(unacknowledged * STEP_S, MOST_S)

@@ -13,7 +13,7 @@ import grpc
 from penstock.node.process.clock import loop_s
 
 Write = Callable[[bytes], Awaitable[None]]
-"""Sends a serialized response. Returns when the client has room for more."""
+"""Sends a serialized response. Returns when the client can take more."""
 
 
 @contextlib.asynccontextmanager

@@ -31,7 +31,7 @@ from penstock.node.network.loop_grpc.budgeted_call import budgeted
 from penstock.node.process.clock import loop_s
 from penstock.node.process.scheduling import take_turn
 from penstock.node.process.shared_slots import SharedSlots
-from penstock.node.process.shares import has_room
+from penstock.node.process.shares import gets_share
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.coordination.group_service import check_topics
 from penstock.node.services.rpc.status import Context
@@ -67,9 +67,9 @@ With too few, a large group would get a new generation for each handful of membe
 of them.
 """
 STARTING_S = 5.0
-"""A consumer that takes longer to start makes room for the next one: its group may be full, or lack a coordinator."""
+"""A consumer that takes longer to start lets the next one begin: its group may be full, or lack a coordinator."""
 CLOSING_S = 1.0
-"""A consumer that takes longer to close makes room for the next one."""
+"""A consumer that takes longer to close lets the next one begin."""
 TURN_RESPONSES = 32
 """The number of responses sent in one iteration of the event loop."""
 _log = logging.getLogger("penstock.node.services.subscriptions.service")
@@ -126,7 +126,7 @@ class SubscriptionService:
         options, permissions = options_of(request), PERMISSIONS.get()
         _check_permissions(permissions, options)
         self._locator.check_serving()
-        self._check_room(user := permissions.identity.user)
+        self._check_capacity(user := permissions.identity.user)
         if (call := budgeted(context)) is not None:
             # These responses are exempt from the node's memory budget, which ends calls when it is exceeded:
             # limits.subscribers bounds them, and with auto_acknowledge an unsent one is acknowledged already.
@@ -160,14 +160,14 @@ class SubscriptionService:
         )
         return [(group, acks.oldest_ms) for group, acks in handlers if acks and acks.oldest_ms is not None]
 
-    def _check_room(self, user: str) -> None:
+    def _check_capacity(self, user: str) -> None:
         most, used = self._config.limits.subscribers, len(self._streams)
         if self._is_stopping:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping: subscribe at another node")
         if used < most:
             return
         own = sum(stream.user == user for stream in self._streams.values())
-        if not has_room(most, used, own):
+        if not gets_share(most, used, own):
             text = f"this node serves {used} subscribers already, {own} of them for user {user!r}"
             raise PenstockError(Reason.OVERLOADED, f"{text}: {CountLimit.SUBSCRIBERS.remedy}")
 
@@ -327,7 +327,7 @@ class SubscriptionService:
 
 
 def _warning(image: MetadataImage, group: str) -> tuple[tuple[str, str], ...]:
-    """Return the header that says why a subscriber of a new group waits, if the cluster has no room for one."""
+    """Return the header that says why a subscriber of a new group waits, if the cluster takes no more groups."""
     problem = cluster_problem(image) if group and group not in image.groups else None
     return () if problem is None else ((WARNING_HEADER, problem),)
 

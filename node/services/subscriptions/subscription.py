@@ -99,7 +99,7 @@ class SubscriberAckHandler:
         if self._is_over:
             raise over()
 
-    async def room(self) -> int:
+    async def wait_for_credit(self) -> int:
         """Wait until more records may be sent. Return how many. Raises SUBSCRIPTION_ENDED after the timeout."""
         while self._deliveries.records >= self._most:
             self.check_time()
@@ -176,7 +176,7 @@ class SubscribeCallContext:
     """The callbacks through which a stream uses its gRPC call and its node."""
 
     send: Callable[[bytes], Awaitable[None]]
-    """Sends a serialized response. Returns when the client has room for more."""
+    """Sends a serialized response. Returns when the client can take more."""
     pause_s: Callable[[int], float]
     """Notes the size of a response that was sent, and returns for how long nothing more may be sent."""
     check: Callable[[], None]
@@ -219,7 +219,7 @@ class SubscribeStreamHandler:
         while not (self._options.until_end and await self._is_at_end()):
             max_records = self._options.max_records
             if self.acknowledgements is not None:
-                max_records = min(max_records, await self.acknowledgements.room())
+                max_records = min(max_records, await self.acknowledgements.wait_for_credit())
                 await self._gather(self.acknowledgements, max_records)
             records = await self._reading.polling.poll(max_records, poll_s)
             self._client.check()

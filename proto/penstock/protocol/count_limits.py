@@ -6,8 +6,8 @@ Health, metrics, the log and refusals take their words from here. docs/operation
 from enum import Enum
 from typing import NamedTuple
 
-ROOM_PERCENT = 70
-"""Where old entries can make room, they do so above this share of the limit. So a warning means that they could not."""
+EVICTION_PERCENT = 70
+"""Where old entries can be evicted, they are above this share of the limit. So a warning means that none could be."""
 WARNING_PERCENT = 80
 RELIEF_PERCENT = 75
 """A warning ends below this share."""
@@ -117,7 +117,7 @@ class Count(NamedTuple):
     most: int
     holder: str = "the cluster"
     """Whose count it is, such as "group 'billing'"."""
-    may_make_room: bool = False
+    may_evict: bool = False
     """Old entries may go when a new one comes, so reaching the limit need not stop a program."""
 
     def reaches(self, percent: int) -> bool:
@@ -129,5 +129,5 @@ class Count(NamedTuple):
 
 
 def excess(used: int, most: int) -> int:
-    """Return how many old entries should make room."""
-    return max(0, used - most * ROOM_PERCENT // 100)
+    """Return how many old entries should be evicted."""
+    return max(0, used - most * EVICTION_PERCENT // 100)

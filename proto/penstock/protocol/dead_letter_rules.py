@@ -21,9 +21,9 @@ def dead_letter_topic_of(queue: str, named: str | None, topic: str) -> str:
     """Return the topic for a queue's dead letters from `topic`. `named` is the queue's setting."""
     if named:
         return named
-    room = MAX_TOPIC_NAME - len(_MARK)
-    origin = _fitted(topic, topic, room - 1 - _DIGEST_CHARACTERS)
-    return _fitted(queue, _NOT_IN_QUEUE_PART.sub("-", queue), room - len(origin)) + _MARK + origin
+    most = MAX_TOPIC_NAME - len(_MARK)
+    origin = _fitted(topic, topic, most - 1 - _DIGEST_CHARACTERS)
+    return _fitted(queue, _NOT_IN_QUEUE_PART.sub("-", queue), most - len(origin)) + _MARK + origin
 
 
 def _fitted(name: str, allowed: str, most: int) -> str:

@@ -60,7 +60,7 @@ def decompress_from_kafka(data: bytes | memoryview, compression: int, limit: int
 
 
 def _bounded(data: bytes | memoryview, decompress_into: Callable[[Any, mmap.mmap], int], limit: int) -> bytes:
-    """Decompress data of unknown size. Takes as much memory as it writes, although the buffer has room for `limit`."""
+    """Decompress data of unknown size. Takes as much memory as it writes, although the buffer can hold `limit`."""
     with mmap.mmap(-1, limit, **_PRIVATE) as target:
         return target[: decompress_into(data, target)]
 

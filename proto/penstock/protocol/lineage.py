@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 MAX_ANCESTORS = 16
 MAX_LINEAGE_CHARACTERS = 200_000
-"""This has room for one ancestor with 10,000 partitions and ends of 18 digits."""
+"""This holds one ancestor with 10,000 partitions and ends of 18 digits."""
 UNKNOWN_ORIGIN = "*"
 """Among the UUIDs of the clusters that a cluster has taken over from, this stands for any cluster."""
 _ID_BYTES = 16

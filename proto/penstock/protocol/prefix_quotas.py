@@ -18,7 +18,7 @@ MAX_LIMIT = 2**63 - 1
 QUOTA = "quota"
 """The entry of an error's metadata that names the key of a measured quota that is reached."""
 MAX_MIRROR_ORIGIN = 1_000
-MIN_BACKLOG_ROOM = 2**30
+MIN_BACKLOG_MARGIN = 2**30
 """The least distance from `stored_bytes` to its hard limit. A bulk load passes a quota by hundreds of megabytes before
 it is measured, and workers must still start then."""
 
@@ -78,7 +78,7 @@ class QuotaUsage(NamedTuple):
     @property
     def hard_limit(self) -> int:
         """The usage of `stored_bytes` from which the writes that work off a backlog get only a small allowance."""
-        return self.limit + max(self.limit, MIN_BACKLOG_ROOM)
+        return self.limit + max(self.limit, MIN_BACKLOG_MARGIN)
 
     @property
     def is_at_hard_limit(self) -> bool:

@@ -31,7 +31,7 @@ def test_a_pattern_chooses_and_excludes_letters_by_their_origin(pattern, expecte
 @pytest.mark.parametrize("queue", ["mailing", "a queue: odd"])
 @pytest.mark.parametrize(("old", "new"), [("mails", "post"), (LONG, "post")], ids=["short", "long"])
 def test_a_renamed_topic_has_its_letters_where_its_queue_looks(queue, old, new):
-    queue = "q" if old == LONG else queue  # a long topic leaves no room for more of the queue's name
+    queue = "q" if old == LONG else queue  # beside a long topic, no more of the queue's name fits
     letters = dead_letter_topic_of(queue, None, old)
     assert chosen([letters], [old]) == [letters]
     assert new_name(letters, {old: new}) == dead_letter_topic_of(queue, None, new)

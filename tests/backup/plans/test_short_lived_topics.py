@@ -166,7 +166,7 @@ def test_ten_times_the_backups_or_topics_take_ten_times_the_work(history, last):
 
 
 @pytest.mark.parametrize(("paths", "reads"), [(1_000, 4), (0, 8)])
-async def test_a_manifest_that_stays_is_read_once_while_there_is_room(tmp_path, monkeypatch, paths, reads):
+async def test_a_manifest_that_stays_is_read_once_while_it_fits_the_cache(tmp_path, monkeypatch, paths, reads):
     monkeypatch.setattr(manifest_pruner, "REMEMBERED_BYTES", 0)
     monkeypatch.setattr(manifest_pruner, "REMEMBERED_PATHS", paths)
     location, names = await filled(tmp_path), []

@@ -31,12 +31,12 @@ DAMAGED = RestoreOptions(skips_damaged=True)
 
 
 class MemoryCluster:
-    """What a restore needs of a cluster. `room`: how many requests with batches it takes until it is interrupted."""
+    """What a restore needs of a cluster. It is interrupted after `requests_left` requests with batches."""
 
     def __init__(self) -> None:
         self.restoring: dict[str, str] = {}
         self.logs: dict[TopicPartition, list[data_pb2.StoredBatch]] = {}
-        self.room = 1000
+        self.requests_left = 1000
         self.stated: dict[str, object] = {}
         """The last lineage that a request has given each topic."""
 
@@ -98,9 +98,9 @@ class MemoryCluster:
         async def write(batches: Sequence[data_pb2.StoredBatch]) -> int:
             assert self.restoring[place.topic] == backup
             for batch in batches:
-                if not self.room:
+                if not self.requests_left:
                     raise ConnectionError
-                self.room -= 1
+                self.requests_left -= 1
                 assert batch.base_offset == (log[-1].last_offset + 1 if log else 0)
                 log.append(batch)
             return log[-1].last_offset + 1 if log else 0
@@ -180,10 +180,10 @@ async def test_a_restore_that_meets_a_wrong_byte_can_go_on(place: BackupReposito
 async def test_what_was_left_out_before_an_interruption_is_named_too(place: BackupRepository) -> None:
     await flip(place, FIRST)
     cluster = MemoryCluster()
-    cluster.room = 4
+    cluster.requests_left = 4
     with pytest.raises(ConnectionError):
         await restored(cluster, place, DAMAGED)
-    cluster.room = 1000
+    cluster.requests_left = 1000
     with pytest.raises(BackupError, match="was begun with --skip-damaged"):
         await restored(cluster, place)
     assert (await restored(cluster, place, DAMAGED)).lost == [LostOffsets("orders", 0, 3, 5)]
@@ -267,8 +267,8 @@ async def test_the_lineage_covers_all_that_may_be_left_out(
     cluster, found, topic_id = MemoryCluster(), await place.find(None), "a" * 32
     manifest = replace(found, topics=(replace(found.topics[0], topic_id=topic_id),))
 
-    async def lineage_after(wishes: RestoreOptions, room: int) -> str:
-        cluster.room = room
+    async def lineage_after(wishes: RestoreOptions, requests_left: int) -> str:
+        cluster.requests_left = requests_left
         job = RestoreJob(cluster, place, ByteRateLimiter(None), lambda: 0.0)  # type: ignore[arg-type]  a part of one
         with suppress(ConnectionError):
             await job.run(manifest, wishes, validate_only=False)
@@ -306,7 +306,7 @@ async def test_records_without_schemas_do_not_wait_for_them(place, refusal):
 async def test_a_backup_is_held_before_a_restore_writes_past_what_it_skips(place):
     refuse(place, (SEGMENTS + FIRST.segment.name).__eq__, DiskReadError)
     cluster = MemoryCluster()
-    cluster.room = 0
+    cluster.requests_left = 0
     with pytest.raises(ConnectionError):
         await restored(cluster, place, replace(DAMAGED, topics=["orders"]))
     assert [*await place.held()] == [NEW]

@@ -490,10 +490,10 @@ async def test_the_cluster_of_the_backup_gets_rights_only_on_request(backup, sou
 @pytest.mark.parametrize("requests", range(7))
 async def test_a_new_cluster_gets_everything_wherever_it_is_interrupted(backup, source, requests):
     restore, target = await backup(source, b"x"), Target()
-    target.requests, target.room = requests, 0
+    target.requests, target.requests_left = requests, 0
     with pytest.raises(ConnectionError):
         await restore(target)
-    target.requests = target.room = 1000
+    target.requests = target.requests_left = 1000
     assert (await restore(target)).notes == []
     assert content(target.world.image) == content(source.image)
     assert target.world.image.next_producer_id == 10

@@ -246,7 +246,7 @@ def test_a_letter_is_reported_when_the_backend_is_back(site_with: MakeSite, redi
 
 
 @nightly
-def test_a_worker_works_without_room_for_the_group(site_with: MakeSite, admin: blocking.Admin) -> None:
+def test_a_worker_works_although_a_quota_refuses_the_group(site_with: MakeSite, admin: blocking.Admin) -> None:
     site = site_with()
     task = site.send("work", "good")
     admin.alter_offsets(f"{site.prefix}.own", {TopicPartition(f"{site.prefix}.tasks.celery", 0): 0})

@@ -277,5 +277,5 @@ def test_a_suspect_that_waits_at_one_worker_reaches_a_free_one(
     with a_task_that_kills_its_worker(kombu, busy):
         kombu.send("long", queue="others")
         busy.receive(1)
-    wait_until(lambda: "-Q jobs" in caplog.text, what="the busy worker makes room")
+    wait_until(lambda: "-Q jobs" in caplog.text, what="the busy worker waits to be idle")
     assert kombu.inbox("jobs").receive(1) == ["suspect"]

@@ -90,7 +90,7 @@ def test_children_that_replace_others_call_grpc_services(make_site: MakeSite, no
 
 
 @nightly
-def test_an_idle_worker_gets_what_a_busy_one_has_no_room_for(make_site: MakeSite) -> None:
+def test_an_idle_worker_gets_what_a_busy_one_has_no_slot_for(make_site: MakeSite) -> None:
     site = make_site(**LATE, worker_prefetch_multiplier=1)
     for number in range(4):
         site.send("work", f"task-{number}", "gate", queue=("celery", "other")[number % 2])

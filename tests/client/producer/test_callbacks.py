@@ -46,7 +46,7 @@ def test_it_may_not_wait_for_memory(served: ServedCluster, monkeypatch: pytest.M
     monkeypatch.setattr(record_sender, "HANDOVER_RECORDS", 1)
     served.cluster.create("orders")
     with blocking.Producer(served.cluster.bootstrap()) as producer:
-        assert during_a_callback(producer, producer.wait_for_room) is None  # there is room
+        assert during_a_callback(producer, producer.wait_for_room) is None  # there is capacity
 
         def fill() -> None:
             producer.send_nowait("orders", b"second")

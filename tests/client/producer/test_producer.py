@@ -311,7 +311,7 @@ async def test_memory_is_bounded_and_waited_for(cluster: Cluster) -> None:
             await producer.send("orders", b"x" * 10_000)
 
 
-async def test_records_that_wait_for_their_topic_find_room_though_they_fill_the_memory_themselves(
+async def test_records_that_wait_for_their_topic_find_capacity_though_they_fill_the_memory_themselves(
     cluster: Cluster,
 ) -> None:
     cluster.create("orders")

@@ -123,7 +123,7 @@ async def test_a_later_send_does_not_pass_one_that_waits(cluster):
     async with slowed_down(cluster) as (producer, _):
         first = asyncio.create_task(producer.send("orders", b"first"))
         await until(lambda: bool(producer._dispatcher.waiting_sends))
-        producer._dispatcher._full_at_bytes = BUFFER_BYTES  # room has come, and the first one has not run yet
+        producer._dispatcher._full_at_bytes = BUFFER_BYTES  # memory is free, and the first one has not run yet
         await producer.send("orders", b"second")
         await first
     assert small_values(cluster) == [b"first", b"second"]

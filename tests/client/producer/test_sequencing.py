@@ -447,7 +447,7 @@ def test_in_a_transaction_nothing_follows_a_lost_batch(reason: Reason) -> None:
     made.abort(make_error(reason, ""))
     made.join(7, 4)
     assert not made.flights
-    assert made.has_room
+    assert made.has_capacity
 
 
 def test_a_transaction_that_goes_on_keeps_its_sequences() -> None:

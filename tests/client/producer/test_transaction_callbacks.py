@@ -61,7 +61,7 @@ async def test_an_exception_in_a_callback_aborts(cluster: Cluster, caplog: pytes
     assert "callback raised" in caplog.text
 
 
-def test_a_callback_without_room_for_its_records_aborts(
+def test_a_callback_without_capacity_for_its_records_aborts(
     served_orders: Cluster,
 ) -> None:
     with blocking.Producer(served_orders.bootstrap(), buffer_bytes=10_000, batch_bytes=1_000, **LATE) as producer:

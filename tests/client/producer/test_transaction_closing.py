@@ -219,7 +219,7 @@ def test_a_blocking_producer_that_is_closed_by_another_thread_leaves_nobody_wait
     results = []
 
     def hold(*_: object) -> None:
-        """Keep the background thread busy until the queue to it is full and somebody waits for room."""
+        """Keep the background thread busy until the queue to it is full and somebody waits for capacity."""
         held.set()
         free.wait()
 

@@ -1,4 +1,4 @@
-"""A real node near its limits and at them: health, metrics, the log, refusals, and what makes room."""
+"""A real node near its limits and at them: health, metrics, the log, refusals, and what is evicted."""
 
 import socket
 from collections.abc import Iterator
@@ -55,7 +55,7 @@ def commit(cluster: DevCluster, name: str) -> None:
 
 
 @pytest.mark.own_cluster
-def test_transactional_ids_warn_then_refuse_then_make_room(
+def test_transactional_ids_warn_then_refuse_then_are_evicted(
     cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names = (f"job-{number}" for number in count())
@@ -102,7 +102,7 @@ def test_connections_of_kafkas_clients_warn(cluster: DevCluster) -> None:
     assert found == [("LIMIT_NEAR", "broker 1 has 4 of at most 5 connections of Kafka's clients", False)]
 
 
-def test_tokens_warn_unless_they_have_expired_and_make_room(cluster: DevCluster) -> None:
+def test_tokens_warn_unless_they_have_expired_and_are_evicted(cluster: DevCluster) -> None:
     with grpc.insecure_channel(cluster.bootstrap) as channel:
         users = AccessServiceStub(channel)
         users.CreateToken(pb.CreateTokenRequest(user="daily"))

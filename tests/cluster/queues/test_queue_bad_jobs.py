@@ -305,7 +305,7 @@ async def test_a_suspect_starts_only_when_the_jobs_before_it_have_ended(calm_clu
             await queue.send(b"good")
             running = asyncio.create_task(process_until(queue, consumer, handle, {"done": 2}))
             await until(lambda: events)
-        await until(lambda: consumer._runtime.queue.awaits_room or len(events) > 1)
+        await until(lambda: consumer._runtime.queue.awaits_idle or len(events) > 1)
         go_on.set()
         await running
         assert events == [b"good", "ended", b"suspect", "ended"]

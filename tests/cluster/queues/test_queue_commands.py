@@ -146,7 +146,7 @@ def test_retry(shell, admin, jobs):
     assert "no dead letters" in shell.run("queue", "retry", jobs.queue).out
 
 
-def test_a_retry_goes_on_while_there_is_room_and_ends_although_jobs_fail_again(bootstrap, admin, jobs):
+def test_a_retry_goes_on_while_jobs_may_open_and_ends_although_jobs_fail_again(bootstrap, admin, jobs):
     jobs.settle(jobs.create(admin, 5).take(5), GIVE_UP)
     jobs.until(given_up=5, dying=0)
     admin.alter_queue(jobs.queue, max_open=2)

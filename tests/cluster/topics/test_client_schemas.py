@@ -101,7 +101,7 @@ async def test_many_first_records_make_one_call(bootstrap: str, topic: str, monk
     assert len(calls) == 1
 
 
-async def test_send_nowait_waits_for_the_schema_as_for_room(bootstrap: str, topic: str) -> None:
+async def test_send_nowait_waits_for_the_schema_as_for_memory(bootstrap: str, topic: str) -> None:
     async with Producer(bootstrap, value_schema=Order) as producer:
         with pytest.raises(BufferFullError, match="are being registered"):
             producer.send_nowait(topic, Order(1))
@@ -308,7 +308,7 @@ def test_the_blocking_clients_have_the_same(bootstrap: str, topic: str) -> None:
                     break
 
 
-def test_a_blocking_producer_waits_for_schemas_as_for_room(bootstrap: str, topic: str) -> None:
+def test_a_blocking_producer_waits_for_schemas_as_for_memory(bootstrap: str, topic: str) -> None:
     with blocking.Producer(bootstrap, value_schema=Order) as producer:
         with pytest.raises(BufferFullError):
             producer.send_nowait(topic, Order(1))

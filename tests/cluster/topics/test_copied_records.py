@@ -84,7 +84,7 @@ def test_a_copy_into_a_topic_that_would_delete_it_needs_a_confirmation(shell, ad
     assert shell("topic", "copy", source, target)["records"] == 3
 
 
-def test_a_copy_with_fewer_partitions_has_as_much_room(shell, admin, bootstrap):
+def test_a_copy_with_fewer_partitions_has_as_much_capacity(shell, admin, bootstrap):
     source = with_old_records(admin, bootstrap, partitions=3, retention_bytes=10_000)
     shell("topic", "copy", source, f"{source}-1", "--partitions", 1)
     assert admin.describe_topic(f"{source}-1").config.retention_bytes == 30_000

@@ -1,4 +1,4 @@
-"""On a real node, a team that uses up a limit leaves room for another, and a refused group is told why."""
+"""On a real node, a team that uses up a limit leaves a share for another, and a refused group is told why."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -53,7 +53,7 @@ def subscribe(streams: ExitStack, caller, topic: str, group: str = ""):
     return stream.ask([SubscribeRequest(topics=[topic], group=group)], caller.metadata)
 
 
-def test_a_team_with_all_subscribers_leaves_room_for_another(users, topic):
+def test_a_team_with_all_subscribers_leaves_a_share_for_another(users, topic):
     ads, shop = (users.root.user(users.add(name, (READ, TOPIC, topic))) for name in ("ads", "shop"))
     with ExitStack() as streams:
         for _ in range(LIMIT):
@@ -67,7 +67,7 @@ def test_a_team_with_all_subscribers_leaves_room_for_another(users, topic):
 
 
 @pytest.mark.own_cluster
-def test_a_team_with_all_connections_of_kafka_leaves_room_for_another(users, secured):
+def test_a_team_with_all_connections_of_kafka_leaves_a_share_for_another(users, secured):
     ads, shop = users.add("ads"), users.add("shop")
     with ExitStack() as clients:
         held = [clients.enter_context(users.connect(ads)) for _ in range(LIMIT)]
@@ -78,7 +78,7 @@ def test_a_team_with_all_connections_of_kafka_leaves_room_for_another(users, sec
     assert "8 connections are open, 8 of them for user 'ads'" in secured.log_tail(1)
 
 
-async def test_a_consumer_beyond_the_quota_raises_why_and_reads_once_there_is_room(users, secured, topic):
+async def test_a_consumer_beyond_the_quota_raises_why_and_reads_once_a_place_is_free(users, secured, topic):
     limit(users, "a.", groups=0)
     consumer = Consumer(secured.bootstrap, group="a.billing", topics=[topic], start="earliest")
     async with as_user(consumer, users.token):

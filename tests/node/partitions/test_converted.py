@@ -97,7 +97,7 @@ async def test_no_more_is_kept_than_said(steps: list[str]) -> None:
 
 
 @pytest.mark.parametrize("codec", [record_pb2.COMPRESSION_NONE, record_pb2.COMPRESSION_ZSTD])
-async def test_large_batches_leave_room_for_others(steps: list[str], codec: int) -> None:
+async def test_large_batches_leave_time_for_others(steps: list[str], codec: int) -> None:
     converted = BatchConversionCache()
     turns: list[int] = []
     others = asyncio.create_task(count(turns))
@@ -112,7 +112,7 @@ async def test_large_batches_leave_room_for_others(steps: list[str], codec: int)
     assert record_batch_of(found.payload).record_count == many.header.record_count
 
 
-async def test_many_small_batches_leave_room_for_others_too(steps: list[str]) -> None:
+async def test_many_small_batches_leave_time_for_others_too(steps: list[str]) -> None:
     one = large(PIECE_RECORDS // 2)
     batches = [
         one._replace(base_offset=at, last_offset=at + one.last_offset) for at in range(0, 10**4, one.last_offset)

@@ -1,11 +1,11 @@
-"""Who gets room in a limit that callers share, and in which order."""
+"""Who gets a share of a limit that callers have in common, and in which order."""
 
 import asyncio
 
 import pytest
 
 from penstock.node.process.shared_slots import SharedSlots
-from penstock.node.process.shares import has_room
+from penstock.node.process.shares import gets_share
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ def test_the_first_holder_gets_the_limit_and_each_further_one_half_of_what_is_le
     held = []
     for _ in expected:
         held.append(0)
-        while has_room(limit, sum(held), held[-1]):
+        while gets_share(limit, sum(held), held[-1]):
             held[-1] += 1
     assert held == expected
 

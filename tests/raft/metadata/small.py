@@ -65,7 +65,7 @@ class Peer:
     def post(self, batch: Sequence[tuple[int, Message]]) -> None:
         self.sent.extend(batch)
 
-    def has_room(self, peer: int) -> bool:
+    def has_capacity(self, peer: int) -> bool:
         return not self.full
 
     def set_voters(self, addresses: dict[int, str]) -> None:

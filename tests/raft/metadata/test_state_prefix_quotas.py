@@ -47,7 +47,7 @@ MAKE_AND_DELETE = {
 
 
 @pytest.mark.parametrize("key", MAKE_AND_DELETE)
-def test_only_the_prefix_stops_growing_and_it_can_make_room(world, key):
+def test_only_the_prefix_stops_growing_and_it_can_shrink(world, key):
     make, remove = MAKE_AND_DELETE[key]
     assert not make(world, "ads.0").refusal  # what is there counts at once
     limit_prefix(world, "ads.", **{key: 2})

@@ -100,13 +100,13 @@ class Readings:
         """See compaction_run.Source."""
         reading = self._taken.pop(0) if len(self._taken) > 1 else self._taken[0]
         found: list[StoredBatchRow] = []
-        room = max_bytes
+        bytes_left = max_bytes
         for row in reading.rows:
-            if row.batch.base_offset >= end or (found and room <= 0):
+            if row.batch.base_offset >= end or (found and bytes_left <= 0):
                 break
             if row.batch.last_offset >= start:
                 found.append(row)
-                room -= len(row.batch.payload)
+                bytes_left -= len(row.batch.payload)
         return reading._replace(rows=found)
 
 

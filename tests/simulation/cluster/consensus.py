@@ -70,7 +70,7 @@ class Streams:
                 self.on_send(peer, message)
                 end.send(message)
 
-    def has_room(self, peer: int) -> bool:
+    def has_capacity(self, peer: int) -> bool:
         return peer in self._out
 
     def is_connected(self, peer: int) -> bool:
@@ -255,7 +255,7 @@ class SimRaft(RaftNode):
             await self._commit_ended.wait()  # it waits for the thread
         self._abandon_waiting("this node is stopping")
         if isinstance(self._transport, RaftTransport):
-            self._inbox.room.set()
+            self._inbox.may_read.set()
             await self._transport.stop()
         try:
             self.journal.close()

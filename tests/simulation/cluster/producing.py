@@ -25,7 +25,7 @@ TOMBSTONES = 0.35
 SETTLE_GRACE_S = 0.25
 """A record is settled at most so long after its delivery timeout."""
 ONE_RECORD_BYTES = 64
-"""A batch of this size may have room for only one record."""
+"""A batch of this size may hold only one record."""
 BACKLOG_S = 15.0
 """A producer that waits for a commit of each record has no more open than the longest commits store in this time.
 So a sound cluster works them off well within the bound after healing."""

@@ -252,7 +252,7 @@ class Node:
                 check(self, receiver, message)
             network.send(self.id, receiver, messages.encode(message) if codec else message)
 
-    def has_room(self, peer: int) -> bool:
+    def has_capacity(self, peer: int) -> bool:
         """Whether a message to this peer can leave."""
         world = self.world
         if world.now >= self.full_until and world.network.has_stream(self.id, peer):

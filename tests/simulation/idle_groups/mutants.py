@@ -1,14 +1,14 @@
 """Deliberate bugs in the keeping and removing of idle groups. Each must cause its violation in the world of a seed."""
 
 from penstock.node.cluster.clock_trust import ClockSkewDetector
-from penstock.node.coordinators.group import room
+from penstock.node.coordinators.group import eviction
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.offsets import records, usage
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from tests.mutation import Edit, Mutant
 from tests.simulation.idle_groups.world import failure_of
 
-ROOMY, AT_QUOTA, AT_LIMIT = range(3)
+BELOW_LIMITS, AT_QUOTA, AT_LIMIT = range(3)
 STAY = "OffsetsStay"
 
 
@@ -20,24 +20,24 @@ MUTANTS = [
     _mutant(
         "offsets expire",
         "offsets expire after 7 days, although no limit is set",
-        ROOMY,
+        BELOW_LIMITS,
         STAY,
         Edit(GroupCoordinator, "_expire", "self._dependencies.retention_ms", "self._empty_group_ms"),
     ),
     _mutant(
         "always crowded",
-        "groups with offsets make room although no new one has come",
+        "groups with offsets are evicted although no new one has come",
         AT_QUOTA,
         STAY,
-        Edit(room.GroupRoomMaker, "_remove_empty", " if not group.has_offsets", ""),
-        Edit(room.GroupRoomMaker, "_remove_one", "may_go(now) and ", ""),
+        Edit(eviction.GroupEvictor, "_remove_empty", " if not group.has_offsets", ""),
+        Edit(eviction.GroupEvictor, "_remove_one", "may_go(now) and ", ""),
     ),
     _mutant(
-        "neighbours make room",
+        "neighbours are evicted",
         "groups of other prefixes go for a team's quota",
         AT_QUOTA,
         STAY,
-        Edit(room.GroupRoomMaker, "_removable", "name.startswith(prefixes)", "not name.startswith(prefixes)"),
+        Edit(eviction.GroupEvictor, "_removable", "name.startswith(prefixes)", "not name.startswith(prefixes)"),
     ),
     _mutant(
         "second runs are not seen",
@@ -51,7 +51,7 @@ MUTANTS = [
         "first commits are not stored",
         "after a restart, a group that never had members does not count as used once",
         AT_QUOTA,
-        "RoomIsMade",
+        "IdleGroupsAreEvicted",
         Edit(records, "_commit_message", "commit.first_commit_ms", "0"),
     ),
     _mutant(
@@ -78,7 +78,7 @@ MUTANTS = [
     ),
     _mutant("idle for five days", "groups go too early", AT_LIMIT, STAY, (usage, "IDLE_MS", 5 * usage.DAY_MS)),
     _mutant(
-        "room by any clock",
+        "eviction by any clock",
         "a node judges by a clock that has jumped",
         AT_LIMIT,
         STAY,
@@ -86,31 +86,31 @@ MUTANTS = [
         Edit(ClockSkewDetector, "corrected", "self.agreed(wall_ms, monotonic_ms)", "wall_ms"),
     ),
     _mutant(
-        "no room for quotas",
+        "no eviction for quotas",
         "groups fill their team's quota",
         AT_QUOTA,
-        "RoomIsMade",
-        Edit(room, "_counts", "limited_prefixes(image, QuotaKey.GROUPS)", "[]"),
+        "IdleGroupsAreEvicted",
+        Edit(eviction, "_counts", "limited_prefixes(image, QuotaKey.GROUPS)", "[]"),
     ),
     _mutant(
         "all go at once",
         "more groups go than the excess",
         AT_LIMIT,
         "OnlyTheExcess",
-        Edit(room, "shortages", "used - most + waiting[prefix]", "used"),
+        Edit(eviction, "shortages", "used - most + waiting[prefix]", "used"),
     ),
     _mutant(
         "the youngest go first",
         "groups go in the wrong order",
         AT_LIMIT,
         "OldestFirst",
-        Edit(room, "_in_order", "group.last_used_ms", "-group.last_used_ms"),
+        Edit(eviction, "_in_order", "group.last_used_ms", "-group.last_used_ms"),
     ),
     _mutant(
         "removals in silence",
         "health does not tell of removed groups",
         AT_LIMIT,
         "RemovalsAreReported",
-        Edit(room.GroupRoomMaker, "_report", "if names:", "if False:"),
+        Edit(eviction.GroupEvictor, "_report", "if names:", "if False:"),
     ),
 ]

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from unittest import mock
 
 from penstock.client import Consumer
-from penstock.node.coordinators.group import coordinator, room
+from penstock.node.coordinators.group import coordinator, eviction
 from penstock.node.requests import group_room
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -155,7 +155,7 @@ class Course:
         return is_near and program.runs == 1 and self.day - program.last_day >= 7
 
     async def judge(self):
-        """No group goes by itself, even at a limit. Then new ones come, for which the idlest make room."""
+        """No group goes by itself, even at a limit. Then new ones come, for which the idlest are evicted."""
         await asyncio.gather(*map(self.stored, self.programs))  # all coordinators serve
         await asyncio.sleep(SETTLE_S)
         if lost := await self.gone():
@@ -168,7 +168,7 @@ class Course:
         gone = await self.gone()
         if lost := [name for name in gone if name not in removable]:
             raise Violation(f"OffsetsStay: on day {self.day}, {lost} have lost their offsets")
-        self.judge_room(removable, gone, admitted)
+        self.judge_evictions(removable, gone, admitted)
         machines = self.world.machines.values()
         warnings = [one for machine in machines for one in machine.broker.parts.groups.costly_conditions()]
         if self.near == "" and not admitted and not any(one.reason == "LIMIT_REACHED" for one in warnings):
@@ -184,7 +184,7 @@ class Course:
         return [name for name, offsets in found if offsets != [self.programs[name].offset]]
 
     async def arrive(self, name):
-        """Commit for a new group, and return whether there was room for it."""
+        """Commit for a new group, and return whether it was admitted."""
         offsets = [{"topic_id": self.s.topic(TOPIC).topic_id, "offset": 1}]
         try:
             await self.s.caller.call(pb.CommitOffsetsRequest(group_id=name, offsets=offsets), 20.0)
@@ -195,9 +195,11 @@ class Course:
         self.note_run(name).offset = 1
         return True
 
-    def judge_room(self, removable, gone, admitted):
+    def judge_evictions(self, removable, gone, admitted):
         if admitted < (NEWCOMERS if self.near is None else min(NEWCOMERS, len(removable))):
-            raise Violation(f"RoomIsMade: on day {self.day}, {admitted} new groups have come beside {removable}")
+            raise Violation(
+                f"IdleGroupsAreEvicted: on day {self.day}, {admitted} new groups have come beside {removable}"
+            )
         if len(gone) > admitted:
             raise Violation(f"OnlyTheExcess: {gone} are gone for {admitted} new groups")
         for name in gone:
@@ -209,10 +211,10 @@ class Course:
 def failure_of(seed):
     """Run the world of a seed, and return how it has failed, or None."""
     with contextlib.ExitStack() as stack:
-        stack.enter_context(mock.patch.object(room, "CHECK_MS", CHECK_MS))
+        stack.enter_context(mock.patch.object(eviction, "CHECK_MS", CHECK_MS))
         stack.enter_context(mock.patch.object(coordinator, "EXPIRY_MAX_MS", CHECK_MS))
         if NEAR[seed % len(NEAR)] == "":
-            for module in room, group_room, apply_groups:
+            for module in eviction, group_room, apply_groups:
                 stack.enter_context(mock.patch.object(module, "MAX_GROUPS", LIMIT))
         world = ScriptedWorld(lambda script: Course(script, seed).run())
         world.options = replace(world.options, offsets_partitions=1 + seed // len(NEAR) % 4)
@@ -220,7 +222,7 @@ def failure_of(seed):
 
 
 async def burst(script):
-    """Members of many new groups come at once, and all wait for the room of idle ones."""
+    """Members of many new groups come at once, and all wait for idle ones to be evicted."""
     course = Course(script, NEAR.index(TEAM))
     await script.create(records=50)
     await script.caller.insist(quota_service_pb2.AlterPrefixQuotaRequest(prefix=TEAM, put={"groups": 10}))

@@ -438,18 +438,18 @@ class Network:
 
     def _passing(self, end: End, frames: list[tuple[int, Any]]) -> int:
         """Draw how many of these frames pass before the first is lost. Small ones share a packet."""
-        way, room = (end.host, end.peer.host), 0
+        way, bytes_left = (end.host, end.peer.host), 0
         if way not in self.lossy and way not in self.narrow:
             return len(frames)
         for place, (_, frame) in enumerate(frames):
             size = _size(frame)
             if size > SEGMENT_BYTES and way in self.narrow:
                 return place
-            room -= size
-            while room < 0:
+            bytes_left -= size
+            while bytes_left < 0:
                 if self._draws_loss(way):
                     return place
-                room += SEGMENT_BYTES
+                bytes_left += SEGMENT_BYTES
         return len(frames)
 
     def _hold(self, end: End, number: int, frame: Any) -> None:

@@ -245,7 +245,7 @@ class Call:
     # ---- streaming requests
 
     async def write(self, request: Any) -> None:
-        """Send a message; returns when there was room for it."""
+        """Send a message; returns when there was capacity for it."""
         if self._poller is not None:
             raise cygrpc.UsageError("a call is used either as an iterator or with read and write")
         await self._write(request)

@@ -2,7 +2,7 @@
 
 As grpc.aio 1.85 does (tried on loopback): nothing ends before the loop has run once; a local cancel raises
 CancelledError in whoever awaits; cancelling a task within read, write or an awaited call cancels the call; a write that
-waits for room when the call ends raises INTERNAL "Internal error from Core", which also becomes the call's status
+waits for capacity when the call ends raises INTERNAL "Internal error from Core", which also becomes the call's status
 unless the connection broke; a status is known only when all messages before it were read, but a broken connection or a
 deadline throws away what was not read.
 """

@@ -129,11 +129,11 @@ class Outgoing:
 
     @property
     def is_blocked(self) -> bool:
-        """A sender waits for room."""
+        """A sender waits for capacity."""
         return self._waiter is not None
 
     async def send(self, payload: bytes) -> None:
-        """Send when there is room. ExecuteBatchError where the call ends meanwhile: then it was not sent."""
+        """Send when there is capacity. ExecuteBatchError where the call ends meanwhile: then it was not sent."""
         while self._frames >= WINDOW_MESSAGES or self._bytes >= WINDOW_BYTES:
             if self._waiter is not None:
                 raise ExecuteBatchError("a write is under way")
@@ -157,7 +157,7 @@ class Outgoing:
             self._waiter.set_result(True)
 
     def end(self) -> None:
-        """Nothing goes out any more; who waits for room fails."""
+        """Nothing goes out any more; who waits for capacity fails."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(False)
 

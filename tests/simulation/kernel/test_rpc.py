@@ -240,8 +240,8 @@ def test_a_reset_connection_fails_what_is_under_way_and_the_next_call_dials() ->
     SimWorld().run(scenario)
 
 
-@pytest.mark.parametrize(("size", "room"), [(10, WINDOW_MESSAGES), (20_000, -(-WINDOW_BYTES // 20_000))])
-def test_a_writer_waits_while_the_reader_does_not_read(size: int, room: int) -> None:
+@pytest.mark.parametrize(("size", "window"), [(10, WINDOW_MESSAGES), (20_000, -(-WINDOW_BYTES // 20_000))])
+def test_a_writer_waits_while_the_reader_does_not_read(size: int, window: int) -> None:
     async def scenario(world: SimWorld) -> None:
         service = Service()
         await world.start(service.handler())
@@ -259,7 +259,7 @@ def test_a_writer_waits_while_the_reader_does_not_read(size: int, room: int) -> 
         writer = asyncio.create_task(write())
         world.served.pause(world.scheduler.now + 2.0)
         await asyncio.sleep(1.0)
-        assert room - 1 <= written <= room
+        assert window - 1 <= written <= window
         await writer
         await until(lambda: len(service.seen) == 100)
         call.cancel()

@@ -423,7 +423,7 @@ def test_a_pending_read_ends_with_the_call(world: World) -> None:
 
 
 @pytest.mark.parametrize("end", ["deadline", "cancel", "stop", "return"])
-def test_a_write_that_waits_for_room_when_the_call_ends(world: World, end: str) -> None:
+def test_a_write_that_waits_for_capacity_when_the_call_ends(world: World, end: str) -> None:
     async def scenario(world: World) -> None:
         service = Service()
         await world.start(service.handler())

@@ -133,16 +133,19 @@ class BrokerAnswers:
             responses.append(Message(topic_id=topic["topic_id"], partitions=[]))
             for asked in topic["partitions"]:
                 data = Message(partition_index=asked["partition"], error_code=0, diverging_epoch=None, records=b"")
-                data.preferred_read_replica, room = -1, min(asked["partition_max_bytes"], fields["max_bytes"] - size)
+                data.preferred_read_replica, bytes_left = (
+                    -1,
+                    min(asked["partition_max_bytes"], fields["max_bytes"] - size),
+                )
                 try:
-                    self._read(names.get(topic["topic_id"].bytes), fields | asked, data, room, is_first=not size)
+                    self._read(names.get(topic["topic_id"].bytes), fields | asked, data, bytes_left, is_first=not size)
                 except _RefusalError as refusal:
                     data.error_code = refusal.args[0]
                 size += len(data.records)
                 responses[-1].partitions.append(data)
         return Message(error_code=0, throttle_time_ms=0, responses=responses)
 
-    def _read(self, name, asked, data, room, *, is_first):
+    def _read(self, name, asked, data, bytes_left, *, is_first):
         if name is None:
             raise _RefusalError(UNKNOWN_TOPIC_ID)
         partition, log, mark = self._led(name, asked["partition"], asked["current_leader_epoch"])
@@ -159,7 +162,7 @@ class BrokerAnswers:
             raise _RefusalError(OUT_OF_RANGE)
         is_committed = asked["isolation_level"] == READ_COMMITTED
         end = data.last_stable_offset if is_committed else mark
-        data.records, aborted = log.read(offset, end, room, at_least_one=is_first)
+        data.records, aborted = log.read(offset, end, bytes_left, at_least_one=is_first)
         data.aborted_transactions = aborted if is_committed else None
         if data.records:
             partition.served[log.number] = max(partition.served.get(log.number, 0), end)

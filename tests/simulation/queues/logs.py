@@ -127,10 +127,10 @@ class DataLog:
 
     async def read(self, request):
         self.check_position(request)
-        end, found, room = self.latest(0, request.isolation).offset, [], request.max_bytes
+        end, found, bytes_left = self.latest(0, request.isolation).offset, [], request.max_bytes
         for batch in self.batches if request.offset < end else ():
-            if batch.last_offset >= request.offset and batch.base_offset < end and (not found or room > 0):
-                room -= len(batch.payload)
+            if batch.last_offset >= request.offset and batch.base_offset < end and (not found or bytes_left > 0):
+                bytes_left -= len(batch.payload)
                 is_aborted = batch.base_offset in self._aborted and request.isolation == ISOLATION_READ_COMMITTED
                 is_hidden = is_aborted or batch.header.control
                 found.append(batch._replace(header=batch.header._replace(record_count=0)) if is_hidden else batch)

@@ -27,7 +27,7 @@ class Node:
     def __init__(self, world, leader_epoch):
         self._world, self._looks = world, world.scheduler.rng("counters")
         self.image = world.audit.images[max(0, len(world.audit.images) - 1 - world.rng.choice((0, 0, 1, 3)))]
-        self._has_room = True
+        self._has_capacity = True
         self.skew_ms = 0
         """Not 0: the clock is not trusted."""
         self.knows_majority = False
@@ -61,7 +61,7 @@ class Node:
 
     def _checked_step(self, given):
         world, core = self._world, self.coordinator.core
-        self._has_room = self._has_room and given.open_limit > MANY_JOBS
+        self._has_capacity = self._has_capacity and given.open_limit > MANY_JOBS
         if self._looks.random() >= counters.CHECKED_SHARE:
             return self._step(given)
         counters.check_counters(core)
@@ -69,7 +69,7 @@ class Node:
             counters.check_written(core, world.audit)
             world.back_up(core)
         step = self._step(given)
-        if self._has_room:  # room that other queues make is seen only at the next tick
+        if self._has_capacity:  # slots that other queues free are seen only at the next tick
             counters.check_awake(core)
         return step
 

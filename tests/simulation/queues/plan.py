@@ -98,7 +98,7 @@ def in_small(seed):
     rng = random.Random(f"{seed} queue limits")
     values = {place: rng.choice(small) for place, small in LIMITS.items() if rng.random() < 0.5}
     values |= dict.fromkeys(((one, "STEP_CHANGES") for one in (core, queue, partition)), rng.choice((1, 4, 5_000)))
-    values |= {(partition, "ROOM_FACTOR"): rng.choice((1, 10)), (partition, "SOON_MS"): rng.choice((0, 600_000))}
+    values |= {(partition, "FREE_SLOTS_FACTOR"): rng.choice((1, 10)), (partition, "SOON_MS"): rng.choice((0, 600_000))}
     values[operations, "STATE_PAGE_JOBS"] = rng.choice((2, 5))
     values[letter_counts, "RANGE_OFFSETS"] = 3
     values[partition, "HELD_MS"], values[partition, "MAX_HELD_MS"] = 100, 1_000

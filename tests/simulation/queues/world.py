@@ -385,7 +385,7 @@ class World:
         self.state.refuses_until = self.scheduler.now + core.MAX_STALL_MS / 1000 + rng.random()
 
     def _overload(self, rng):
-        """For a while, the coordinator has room for only one call that waits, for a step or for jobs."""
+        """For a while, the coordinator takes only one call that waits, for a step or for jobs."""
         self._limits.enter_context(mock.patch.object(*rng.choice(CALL_LIMITS), 1))
         self.loop.call_later(rng.random(), self._limits.close)
 

@@ -21,7 +21,7 @@ LIMIT_S = 1800.0
 TURNS = 14
 """The nightly run takes each mutant once in so many nights."""
 _SHOWN = 90
-"""Characters of an error that the table has room for; the whole of it goes to standard error."""
+"""Characters of an error that fit into the table; the whole of it goes to standard error."""
 
 
 @dataclass(frozen=True)

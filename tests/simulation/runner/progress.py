@@ -38,7 +38,7 @@ class Progress:
         self._stream.flush()
 
     def clear(self) -> None:
-        """Make room for other output."""
+        """Clear the line for other output."""
         if self._terminal and self._width:
             self._stream.write(f"\r{'':<{self._width}}\r")
             self._stream.flush()

@@ -144,13 +144,13 @@ class MemoryLog(Log):
         end = min(end, state.log_end_offset)
         if start >= end:
             return found
-        room, batches = max_bytes, row.batches
+        bytes_left, batches = max_bytes, row.batches
         for place in range(row.place(start + 1) - 1, row.stop):
             batch = batches[place]
             if batch.base_offset >= end:
                 break
-            room -= len(batch.payload)
-            if found and room < 0:
+            bytes_left -= len(batch.payload)
+            if found and bytes_left < 0:
                 break
             found.append(batch)
         return found

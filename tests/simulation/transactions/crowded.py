@@ -1,4 +1,4 @@
-"""Worlds whose coordinators are always short of room: they forget an id as soon as they may, within seconds.
+"""Worlds whose coordinators are always at their limit: they forget an id as soon as they may, within seconds.
 
 So programs lose their ids in the middle of their work, and late messages arrive after that. A program that is told so
 knows nothing of its last transaction, and begins again without taking the id from anybody. It may be fenced at any
@@ -23,7 +23,7 @@ from tests.simulation.transactions.programs import Program, Work
 from tests.simulation.transactions.world import World
 
 MOST_IDS = 2
-"""With ROOM_PERCENT at 0, even one is too many."""
+"""With EVICTION_PERCENT at 0, even one is too many."""
 
 
 class Crowded(World):

@@ -58,7 +58,7 @@ class Strained(World):
 
 
 class NarrowCoordinator(TransactionCoordinator):
-    """A transaction has room for one output and the group."""
+    """A transaction may have only one output and the group."""
 
     def _start_serving(self, table: TransactionStateTable) -> None:
         super()._start_serving(table)

@@ -352,7 +352,7 @@ class ConsumerGroupCore:
             raise taken_by_client_assigned(self.group_id, client_assigned_members)
         self._check_topics(request, None)
         earlier_join = self._joins.get(member_id)
-        if earlier_join is None and not self._has_room(request.member):
+        if earlier_join is None and not self._has_capacity(request.member):
             raise group_full(self.group_id, self._limits.max_members)
         self._claim_instance(request.member)
         self._joins[member_id] = _PendingJoin(request, stream)
@@ -656,7 +656,7 @@ class ConsumerGroupCore:
         self.is_dirty = True
         return [*outputs, SendJoinResponse(stream, member, self.group.generation), SendAssignment(stream)]
 
-    def _has_room(self, newcomer: GroupMemberInfo) -> bool:
+    def _has_capacity(self, newcomer: GroupMemberInfo) -> bool:
         """Return whether another member may join. A member that replaces its static predecessor always may."""
         if len(self.group.members) + len(self._joins) < self._limits.max_members:
             return True

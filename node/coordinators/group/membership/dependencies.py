@@ -93,7 +93,7 @@ class MembershipDependencies:
     """
     now_ms: Callable[[], int] = monotonic_ms
     wall_ms: Callable[[], int] = wall_ms
-    want_room: Callable[[str, bool], None] = lambda _group_id, _is_exempt: None
+    want_eviction: Callable[[str, bool], None] = lambda _group_id, _is_exempt: None
     """Is told of a new group that waits at a limit, and whether it is exempt from quotas."""
     catalog_cache: SubscribableTopicsCache = field(default_factory=SubscribableTopicsCache)
     """Shared by all coordinators of the node."""

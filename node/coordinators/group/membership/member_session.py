@@ -215,6 +215,6 @@ def instance_fenced(group_id: str, member_id: str, holder: GroupMemberInfo) -> P
 
 
 def group_full(group_id: str, members: int) -> PenstockError:
-    """Return the error for a join when the group has no room."""
+    """Return the error for a join when the group is full."""
     text = f"group {group_id!r} already has {members} members, which is the limit: {CountLimit.GROUP_MEMBERS.remedy}"
     return PenstockError(Reason.GROUP_FULL, text)

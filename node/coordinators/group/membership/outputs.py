@@ -23,7 +23,7 @@ class SendJoinResponse:
 
 @dataclass(frozen=True, slots=True)
 class SendAssignment:
-    """The output for a changed assignment: send the current one (`ConsumerGroupCore.assignment`) when there is room."""
+    """The output for a changed assignment: send the current one (`ConsumerGroupCore.assignment`) when it fits."""
 
     stream: int
 

@@ -17,6 +17,7 @@ from penstock.node.coordinators.group.membership.dependencies import (
     MembershipDependencies,
 )
 from penstock.node.coordinators.group.membership.due_times import GroupDeadlineHeap
+from penstock.node.coordinators.group.membership.eviction_wait import EvictionWait
 from penstock.node.coordinators.group.membership.join_request import (
     GroupLimits,
     MembershipRequest,
@@ -25,7 +26,6 @@ from penstock.node.coordinators.group.membership.join_request import (
     parse_join_start,
 )
 from penstock.node.coordinators.group.membership.outputs import Outputs, encoded_assignment
-from penstock.node.coordinators.group.membership.room_wait import RoomWait
 from penstock.node.coordinators.group.membership.streams import (
     GroupMemberStream,
     JoinStreamReader,
@@ -89,7 +89,7 @@ class GroupChangeSender:
         self._at_limit: dict[str, str] = {}
         """The groups whose last change was refused because of a limit, each with the message that was logged."""
         self._not_created = RateLimitedLogger(_log)
-        self._room_wait = RoomWait()
+        self._eviction_wait = EvictionWait()
 
     def close(self) -> None:
         """Let go of the groups' manager. The task of `run` is cancelled already."""
@@ -108,12 +108,14 @@ class GroupChangeSender:
             self._at_limit[group_id] = result.detail
             _log.warning("group %r cannot be rebalanced and stays as it is: %s", group_id, result.detail)
 
-    def _waits_for_room(self, change: metadata_pb2.GroupChange, result: Result) -> bool:
+    def _waits_for_eviction(self, change: metadata_pb2.GroupChange, result: Result) -> bool:
         node = self._dependencies
         is_new = not change.group_epoch
-        waits = is_new and self._room_wait.goes_on(change.group_id, result, node.image(), node.now_ms(), node.wall_ms())
+        waits = is_new and self._eviction_wait.goes_on(
+            change.group_id, result, node.image(), node.now_ms(), node.wall_ms()
+        )
         if waits:
-            node.want_room(change.group_id, change.is_exempt_from_quota)
+            node.want_eviction(change.group_id, change.is_exempt_from_quota)
         return waits
 
     def schedule(self, group_id: str) -> None:
@@ -165,7 +167,7 @@ class GroupChangeSender:
         except Exception:  # noqa: BLE001  the loop must go on, or no group could change any more
             _log.exception("sending the changes of %s failed; they are retried", _groups(proposals))
         for (core, change), answer in zip(proposals, results, strict=True):
-            result = None if answer is None or self._waits_for_room(change, answer) else answer  # None is retried
+            result = None if answer is None or self._waits_for_eviction(change, answer) else answer  # None is retried
             if result is not None:
                 self._log_refusal(change, result)
             outputs = core.on_answer(result, self._dependencies.now_ms())

@@ -150,7 +150,7 @@ class JoinStreamWriter:
         self._ack_sequence = sequence
         self._changed.set()
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raise OVERLOADED if too many commits are unanswered. Called before another one begins."""
         if len(self._commits) >= MAX_COMMITS:
             raise PenstockError(
@@ -271,7 +271,7 @@ class JoinStreamReader:
         self._stream.acknowledge(heartbeat.sequence)
 
     def _commit(self, commit: pb.MemberCommit) -> None:
-        self._stream.check_room()
+        self._stream.check_capacity()
         request = pb.CommitOffsetsRequest(
             group_id=self._stream.group_id,
             member_id=self._stream.member_id,

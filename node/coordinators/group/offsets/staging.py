@@ -33,7 +33,7 @@ from penstock.node.coordinators.group.offsets.staging_rules import (
     GroupOffsetsView,
     GroupTransactionTracker,
     TransactionEndRecords,
-    check_room,
+    check_capacity,
     end,
     is_late,
     refusal_to_stage,
@@ -273,7 +273,7 @@ class TransactionalOffsetManager:
         With `beside_members`, a request without a member is accepted even while the group has members.
         Raises GROUP_FULL for a new producer if too many have taken part in transactions of the group.
         """
-        check_room(self._table, request.group_id, request.producer_id)
+        check_capacity(self._table, request.group_id, request.producer_id)
         group_txn = OpenGroupTransaction(request.group_id, TransactionKey(request.producer_id, request.producer_epoch))
         on_settled = self._membership.commit_ended
         return self._committer.begin(

@@ -100,7 +100,7 @@ def stage(
     )
 
 
-def check_room(table: StagedOffsetTable, group_id: str, producer_id: int) -> None:
+def check_capacity(table: StagedOffsetTable, group_id: str, producer_id: int) -> None:
     """Raise GROUP_FULL if the group cannot remember another producer. Each one leaves a fence until that expires."""
     if table.producer_count(group_id) < MAX_GROUP_PRODUCERS or table.of_producer(group_id, producer_id) is not None:
         return

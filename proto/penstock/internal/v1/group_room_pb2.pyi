@@ -20,7 +20,9 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class GroupRoomRequest(_message.Message):
-    """Asks a node for room for new groups that a limit has refused. It is the multiplexed call "GroupRoom"."""
+    """Asks a node to evict idle groups for new ones that a limit has refused. It is the multiplexed call "GroupRoom", which
+    the code calls an eviction.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -30,10 +32,10 @@ class GroupRoomRequest(_message.Message):
     prefix: _builtins.str
     """whose quota is reached; empty: the cluster's limit"""
     count: _builtins.int
-    """name at most so many of the node's groups that may make room, in the order in which they would go"""
+    """name at most so many of the node's groups that may be evicted, in the order in which they would go"""
     @_builtins.property
     def remove(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """in place of count: remove these, as far as they still may make room"""
+        """in place of count: remove these, as far as they still may be evicted"""
 
     def __init__(
         self,

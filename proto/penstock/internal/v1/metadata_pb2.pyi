@@ -3345,7 +3345,7 @@ class ChangeResult(_message.Message):
     refusal: Global___Refusal.ValueType
     detail: _builtins.str
     prefix: _builtins.str
-    """the prefix whose quota has no room for a new group, if the controller saw that beforehand"""
+    """the prefix whose quota refuses a new group, if the controller saw that beforehand"""
     def __init__(
         self,
         *,

@@ -56,7 +56,7 @@ typedef struct {
     PyObject *outgoing; /* maps a stream id to a capsule with its Outgoing */
     int is_server, has_failed;
     char *block; /* the header block that is arriving */
-    size_t block_bytes, block_room, list_bytes, max_list_bytes, expanded_bytes;
+    size_t block_bytes, block_capacity, list_bytes, max_list_bytes, expanded_bytes;
     size_t frame_left, length; /* what is missing of the frame that is arriving; the length of the next one */
     int length_bytes;          /* how many bytes of that length have arrived */
     struct {
@@ -165,14 +165,14 @@ static int split_block(PyObject *block, Field *fields)
     return count;
 }
 
-static size_t copy_parts(Outgoing *outgoing, char *into, size_t room)
+static size_t copy_parts(Outgoing *outgoing, char *into, size_t most)
 {
     size_t copied = 0;
     for (int index = 0; index < 2; index++) {
         PyObject *part = outgoing->parts[index];
         if (part == NULL)
             continue;
-        size_t left = (size_t)(PyBytes_Size(part) - outgoing->at), bytes = left < room - copied ? left : room - copied;
+        size_t left = (size_t)(PyBytes_Size(part) - outgoing->at), bytes = left < most - copied ? left : most - copied;
         memcpy(into + copied, PyBytes_AsString(part) + outgoing->at, bytes);
         copied += bytes, outgoing->at += (Py_ssize_t)bytes;
         if (bytes < left)
@@ -183,13 +183,13 @@ static size_t copy_parts(Outgoing *outgoing, char *into, size_t room)
     return copied;
 }
 
-static ssize_t provide(void *session, int32_t stream, char *into, size_t room, uint32_t *flags, void *source, void *owner)
+static ssize_t provide(void *session, int32_t stream, char *into, size_t most, uint32_t *flags, void *source, void *owner)
 {
     (void)source;
     Outgoing *outgoing = outgoing_of(owner, stream);
     if (outgoing == NULL)
         return STREAM_FAILURE;
-    ssize_t copied = (ssize_t)copy_parts(outgoing, into, room);
+    ssize_t copied = (ssize_t)copy_parts(outgoing, into, most);
     if (outgoing->parts[1] != NULL)
         return copied;
     if (outgoing->is_watched && report(owner, SENT, stream, 0))
@@ -241,11 +241,11 @@ static int on_field(void *session, const Frame *frame, const char *name, size_t 
         return refuse_stream(session, frame->stream, ENHANCE_YOUR_CALM);
     if (has_separator(name, name_bytes) || has_separator(value, value_bytes))
         return refuse_stream(session, frame->stream, PROTOCOL_ERROR);
-    if (needed > self->block_room) {
+    if (needed > self->block_capacity) {
         char *larger = PyMem_Realloc(self->block, 2 * needed);
         if (larger == NULL)
             return PyErr_NoMemory(), SESSION_FAILURE;
-        self->block = larger, self->block_room = 2 * needed;
+        self->block = larger, self->block_capacity = 2 * needed;
     }
     char *at = self->block + self->block_bytes;
     at[0] = '\n', at[1 + name_bytes] = '\0';

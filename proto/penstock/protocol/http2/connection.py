@@ -1,6 +1,6 @@
 """One HTTP/2 connection on the event loop: moves bytes between its transport and its session, and detects dead peers.
 
-Frames are taken from it only while the transport has room, so a peer that does not read holds writers back. The
+Frames are taken from it only while the transport takes data, so a peer that does not read holds writers back. The
 windows of streams limit the data that arrives. Each stream is notified of its end exactly once, unless it has detached
 itself. Loop thread only.
 """
@@ -163,7 +163,7 @@ class Http2Connection[S: Session = Session](asyncio.Protocol, ABC):
         self._is_paused = True
 
     def resume_writing(self) -> None:
-        """Resume sending, now that the transport has room."""
+        """Resume sending, now that the transport takes data."""
         self._is_paused = False
         self.loop.call_soon(self.answer)  # not from within the transport's own writing
 
@@ -178,7 +178,7 @@ class Http2Connection[S: Session = Session](asyncio.Protocol, ABC):
     # ---- sending
 
     def flush(self) -> None:
-        """Write the session's output, as far as the transport has room. This may notify streams of their end."""
+        """Write the session's output, as far as the transport takes data. This may notify streams of their end."""
         try:
             self._write_output()
         except ConnectionError as error:

@@ -227,10 +227,10 @@ class H2Session:
 
     def _send_frame(self, number: int, stream: _Stream) -> int:
         """Send the stream's next DATA, if the windows allow it. Return the size of the frame."""
-        room = max(0, min(self._h2.local_flow_control_window(number), self._h2.max_outbound_frame_size))
-        if stream.unsent and not room:
+        most_bytes = max(0, min(self._h2.local_flow_control_window(number), self._h2.max_outbound_frame_size))
+        if stream.unsent and not most_bytes:
             return 0
-        piece, stream.unsent = stream.unsent[:room], stream.unsent[room:] or _NOTHING
+        piece, stream.unsent = stream.unsent[:most_bytes], stream.unsent[most_bytes:] or _NOTHING
         stream.has_ended = stream.is_ending and not stream.unsent
         if piece:
             self._h2.send_data(number, piece, end_stream=stream.has_ended)

@@ -100,7 +100,7 @@ class ClientCall(MessageStream):
         return data
 
     async def write(self, request: Any) -> None:
-        """Send a request, and wait while the server has no room for it.
+        """Send a request, and wait while the server cannot take it.
 
         Raises AioRpcError if the call could not begin, and asyncio.InvalidStateError if it has ended since.
         """

@@ -55,7 +55,7 @@ class MessageStream[S: Session = Session](ABC):
         """Whether all data has arrived."""
         self._held_bytes = 0  # this stream's part of the connection's `held_bytes`
         self._reader: asyncio.Future[None] | None = None
-        self._sending: asyncio.Event | None = None  # while a message waits for room
+        self._sending: asyncio.Event | None = None  # while a message waits for the peer
         self._ahead = limits.connection.window_bytes
         """How much the peer may send beyond the message that is being read."""
         self._read_bytes = self._written_bytes = 0  # since the last wait
@@ -213,7 +213,7 @@ class MessageStream[S: Session = Session](ABC):
         return True
 
     def _on_unsent(self, size: int) -> None:
-        """Note that a message waits until the peer makes room for it."""
+        """Note that a message waits until the peer can take it."""
 
     @abstractmethod
     def _may_send(self) -> bool:

@@ -77,10 +77,10 @@ def test_too_many_that_nobody_waits_for_are_refused(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(commit_queue, "MAX_WAITING", 3)
     q = Queue()
     for _ in range(3):
-        q.queue.check_room()
+        q.queue.check_capacity()
         q.add("x", p0=1)
     with pytest.raises(BufferFullError):
-        q.queue.check_room()
+        q.queue.check_capacity()
     q.add("y", p0=1)  # the last one before a partition is given up
 
 

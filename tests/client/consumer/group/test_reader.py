@@ -141,7 +141,7 @@ async def test_what_no_commit_can_carry_is_refused_at_once(reader: ConsumerGroup
         reader.commit_soon({partition(0): at}, None)
 
 
-async def test_a_commit_that_finds_no_room_changes_nothing_and_those_of_a_rebalance_find_some(
+async def test_a_commit_beyond_the_limit_changes_nothing_and_those_of_a_rebalance_are_taken(
     reader: ConsumerGroupReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("penstock.client.consumer.group.commit_queue.MAX_WAITING", 1)

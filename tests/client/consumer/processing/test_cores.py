@@ -62,7 +62,7 @@ class Model:
 
     def take(self) -> None:
         partition = self.rng.choice([P0, P1])
-        count = min(self.core.room, self.rng.randint(1, 5))
+        count = min(self.core.free_slots, self.rng.randint(1, 5))
         for _ in range(count):
             offset = self.taken.get(partition, -1) + self.rng.choice([1, 1, 3])
             self.taken[partition] = offset
@@ -111,7 +111,7 @@ class Model:
     def step(self) -> None:
         self.now_ms += self.rng.randint(0, 5)
         self.rng.choice([self.take, self.begin, self.begin, self.end, self.end, self.commit])()
-        assert self.core.room >= 0
+        assert self.core.free_slots >= 0
         assert self.core.in_flight == sum(progress.window for progress in self.core._progress.values())
 
 
@@ -174,9 +174,9 @@ def test_the_window_bounds_what_lies_behind_a_slow_record_too() -> None:
     slow, *quick = begin_all(made)
     for work in quick:
         made.finish(work, 0)
-    assert made.room == 0  # three are done, and none can be committed
+    assert made.free_slots == 0  # three are done, and none can be committed
     made.finish(slow, 0)
-    assert made.room == 4
+    assert made.free_slots == 4
 
 
 def test_a_partition_that_stalls_is_set_aside_and_taken_back() -> None:
@@ -186,16 +186,16 @@ def test_a_partition_that_stalls_is_set_aside_and_taken_back() -> None:
     assert made.set_aside(STALL_MS - 1, 2) == []
     assert made.set_aside(STALL_MS, 1) == []  # nobody to starve
     assert made.set_aside(STALL_MS, 2) == [P0]
-    assert made.room == 10
+    assert made.free_slots == 10
     made.add_records([record(0, b"k", 1)], STALL_MS)
-    assert made.room == 9
+    assert made.free_slots == 9
     assert made.take_back(2) == []
     while made.in_flight > 2:
         assert work is not None
         made.finish(work, STALL_MS)
         work = made.next(STALL_MS)
     assert made.take_back(2) == [P0]
-    assert made.room == 10 - 2
+    assert made.free_slots == 10 - 2
 
 
 def test_draining_finishes_what_was_begun_and_what_lies_before_it() -> None:

@@ -80,7 +80,7 @@ async def test_the_loop_learns_what_a_thread_has_done_before_a_slow_record(monke
     handler = Plain(0, 2)
     async with running(handler, "aaab", concurrency=2, max_in_flight=3) as run:
         handler.let_go(0, up_to=2)
-        await handler.reach(3)  # it is polled only when there is room
+        await handler.reach(3)  # it is polled only when there is a free slot
         run.task.cancel()
 
 

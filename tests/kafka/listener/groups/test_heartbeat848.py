@@ -294,7 +294,7 @@ async def test_a_member_that_is_being_removed_ends_the_wait_for_its_session_by_s
 
 
 @pytest.mark.parametrize("connection", ["the same", "closed", "still open"])
-async def test_a_static_member_that_is_being_removed_makes_room_like_any_other(group, connection):
+async def test_a_static_member_that_is_being_removed_is_evicted_like_any_other(group, connection):
     slow = await group.settled("slow", "ab", instance_id="one")
     await group.joined("other", "b")
     await slow.beat()

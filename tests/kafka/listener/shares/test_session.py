@@ -129,7 +129,7 @@ def test_a_full_node_refuses_sessions_until_one_is_idle(monkeypatch):
 
 
 @pytest.mark.parametrize("limit", ["MAX_SESSIONS", "MAX_PARTITIONS"])
-def test_a_user_that_fills_the_node_leaves_room_for_another_and_keeps_its_own(monkeypatch, limit):
+def test_a_user_that_fills_the_node_leaves_a_share_for_another_and_keeps_its_own(monkeypatch, limit):
     monkeypatch.setattr(module, limit, 4)
     sessions, (*ads, late) = ShareSessions(), (KEY._replace(member_id=name, user="ads") for name in "abcde")
     for key in ads:

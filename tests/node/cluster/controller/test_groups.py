@@ -53,7 +53,7 @@ async def alter(driver: ControllerDriver, *changes: metadata.GroupChange) -> lis
 
 
 @pytest.mark.parametrize("prefix", ["ads.", ""], ids=["quota", "cluster"])
-async def test_groups_without_room_write_nothing_to_the_log(
+async def test_groups_beyond_a_limit_write_nothing_to_the_log(
     driver: ControllerDriver, monkeypatch: pytest.MonkeyPatch, prefix: str
 ) -> None:
     await ensure(driver)

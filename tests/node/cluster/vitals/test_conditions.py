@@ -112,7 +112,7 @@ def test_a_count_warns_from_80_percent_on_and_is_logged_once(caplog: pytest.LogC
 
 
 @pytest.mark.parametrize(("emptied_ms", "reason"), [(5, "LIMIT_NEAR"), (6, "LIMIT_REACHED")])
-def test_the_limit_of_groups_is_no_problem_while_an_idle_one_may_make_room(monkeypatch, emptied_ms, reason) -> None:
+def test_the_limit_of_groups_is_no_problem_while_an_idle_one_may_be_evicted(monkeypatch, emptied_ms, reason) -> None:
     monkeypatch.setattr("penstock.protocol.limits.MAX_GROUPS", 1)
     image = MetadataImage(groups={"g": ConsumerGroupMetadata("g", 1, 2, emptied_ms=emptied_ms)})
     assert [one.reason for one in of_count(next(of_metadata(image, idle_since_ms=5)), "")] == [reason]

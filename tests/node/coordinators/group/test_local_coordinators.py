@@ -687,13 +687,15 @@ async def test_a_coordinator_that_fails_gives_up_its_leadership(
 
 
 @pytest.mark.parametrize(
-    ("most", "idle_ms", "deleted"), [(2, 4_000, ["idle"]), (2, 999, []), (3, 4_000, [])], ids=["full", "recent", "room"]
+    ("most", "idle_ms", "deleted"),
+    [(2, 4_000, ["idle"]), (2, 999, []), (3, 4_000, [])],
+    ids=["full", "recent", "below the limit"],
 )
-async def test_groups_without_members_and_offsets_make_room(
+async def test_groups_without_members_and_offsets_are_evicted(
     node: Node, monkeypatch: pytest.MonkeyPatch, most: int, idle_ms: int, deleted: list[str]
 ) -> None:
-    monkeypatch.setattr("penstock.node.coordinators.group.room.MAX_GROUPS", most)
-    monkeypatch.setattr("penstock.node.coordinators.group.room.CROWDED_RETENTION_MS", 1_000)
+    monkeypatch.setattr("penstock.node.coordinators.group.eviction.MAX_GROUPS", most)
+    monkeypatch.setattr("penstock.node.coordinators.group.eviction.CROWDED_RETENTION_MS", 1_000)
     node.partition.holds(OffsetCommitRecord("g", PARTITION, OffsetCommitValue(4, commit_time_ms=WALL_MS)))
     coordinator = await leading(node, image_of(groups=("g", "idle")))
     node.now_ms = WALL_MS + idle_ms
@@ -704,18 +706,18 @@ async def test_groups_without_members_and_offsets_make_room(
     assert list(coordinator.offsets("g")) == [PARTITION]
 
 
-async def test_a_group_that_makes_room_with_its_offsets_is_reported(
+async def test_a_group_that_is_evicted_with_its_offsets_is_reported(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The group that commits between the choice and its removal stays, and is not reported."""
-    monkeypatch.setattr("penstock.node.coordinators.group.room.EXPIRING_GROUPS", 1)
+    monkeypatch.setattr("penstock.node.coordinators.group.eviction.EXPIRING_GROUPS", 1)
     once = OffsetCommitValue(4, commit_time_ms=WALL_MS, first_commit_ms=WALL_MS)
     node.partition.holds(*(OffsetCommitRecord(group, PARTITION, once) for group in "agz"))
     coordinator = await leading(node, image_of(groups="agz"))
     node.now_ms = WALL_MS + 7 * 86_400_000
-    room = node.coordinators.room
-    found = await room.answer(GroupRoomRequest(count=5))
-    removal = asyncio.create_task(room.answer(GroupRoomRequest(remove=[one.group_id for one in found.groups])))
+    evictor = node.coordinators.evictor
+    found = await evictor.answer(GroupRoomRequest(count=5))
+    removal = asyncio.create_task(evictor.answer(GroupRoomRequest(remove=[one.group_id for one in found.groups])))
     await until(lambda: node.proposed)
     await coordinator.commit_outside_stream(committing(9))
     node.show(image_of(groups="gz"))
@@ -725,12 +727,12 @@ async def test_a_group_that_makes_room_with_its_offsets_is_reported(
     node.show(image_of(groups="g"))
     await removal
     assert [line.rpartition(": ")[2] for line in caplog.messages] == ["'a'", "'z'"]
-    (warning,) = room.conditions(1)
+    (warning,) = evictor.conditions(1)
     assert warning.reason == "GROUPS_REMOVED"
     assert "2 group(s)" in warning.message
     assert "last 'z', because the cluster's limit of groups had no room" in warning.message
-    room.tick(monotonic_ms() + 86_400_000)
-    assert not list(room.conditions(1))
+    evictor.tick(monotonic_ms() + 86_400_000)
+    assert not list(evictor.conditions(1))
 
 
 @pytest.mark.parametrize("mark", [{}, {"mirror": "m"}, {"restoring": "b"}])

@@ -27,7 +27,7 @@ def test_a_call_gets_the_job_that_an_unwritten_letter_has_held_up(obstacle):
     assert [offsets_of(answer) for answer in answers] == [[1]]
 
 
-def test_a_letter_batch_for_which_its_step_has_no_room_is_sent_by_the_next(monkeypatch):
+def test_a_letter_batch_that_does_not_fit_into_its_step_is_sent_by_the_next(monkeypatch):
     stand = Stand(3, dead_letter_topic="dead")
     taken = stand.take()
     monkeypatch.setattr(queue, "STEP_CHANGES", 1)

@@ -201,7 +201,7 @@ def test_urgent_jobs_are_read_ahead_when_ordinary_ones_fill_the_queues_memory(mo
 
 @pytest.mark.parametrize("backlog", ["leased", "delayed", "blocked"])
 @pytest.mark.parametrize("is_set_later", [False, True])
-def test_rule_125_a_full_queue_has_room_for_urgent_jobs(backlog, is_set_later):
+def test_rule_125_a_full_queue_still_opens_urgent_jobs(backlog, is_set_later):
     stand = two(
         partitions={"ordinary": 20},
         max_open=1_000,

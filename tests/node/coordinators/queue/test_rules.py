@@ -311,7 +311,7 @@ def test_rule_57_a_full_queue_gives_only_what_is_open(cache_bytes):
     assert offsets_of(stand.take()) == [3]
 
 
-def test_rule_57_a_busy_key_leaves_room_for_the_other_partitions():
+def test_rule_57_a_busy_key_leaves_slots_for_the_other_partitions():
     stand = Stand(2_000, key_of=lambda _: b"hot", ordered=True, max_open=1_210)
     stand.alter_topic(MAILS, partitions=2)
     hot, other = (WorkerRequest(QUEUE, QUEUE_ID, "ada", partitions=((MAILS, at),), max_jobs=50) for at in range(2))
@@ -345,7 +345,7 @@ MUTANTS = {
     ),
     "one partition takes all": (
         (QueuePartition, "give_next", "and not self.is_full and", "and not queue.is_full and"),
-        test_rule_57_a_busy_key_leaves_room_for_the_other_partitions,
+        test_rule_57_a_busy_key_leaves_slots_for_the_other_partitions,
     ),
     "a pause gives up": (
         (QueuePartition, "_lose", " and not is_excused", ""),

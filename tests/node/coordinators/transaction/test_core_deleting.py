@@ -6,7 +6,7 @@ from penstock.node.coordinators.transaction.states import DeleteTransactionalIdE
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.transaction.stand import ID, LAST_EPOCH, P, Stand
-from tests.node.coordinators.transaction.test_core_limits import make_room
+from tests.node.coordinators.transaction.test_core_limits import evict
 
 DELETE = DeleteTransactionalIdEvent()
 
@@ -48,13 +48,13 @@ def test_an_open_transaction_keeps_its_id_and_a_decided_one_ends_first():
     assert (deletion in stand.answers, stand.state.is_deleted) == (True, True)
 
 
-def test_deleted_ids_make_room_before_all_others_but_only_near_the_limit():
+def test_deleted_ids_are_evicted_before_all_others_but_only_near_the_limit():
     stand = Stand(most_ids=10)
     for number in range(6):
         stand.init(transactional_id=str(number))
     stand.now_ms = 5_000
     stand.begun()
     stand.request(DELETE)
-    assert make_room(stand, keep_ms=1_000) == set()
+    assert evict(stand, keep_ms=1_000) == set()
     stand.init(transactional_id="one too many")
-    assert make_room(stand, keep_ms=1_000) == {ID}
+    assert evict(stand, keep_ms=1_000) == {ID}

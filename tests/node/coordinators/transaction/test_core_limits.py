@@ -137,20 +137,20 @@ def crowded(ids: int, most_ids: int = 10) -> Stand:
     return stand
 
 
-def make_room(stand: Stand, keep_ms: int = 0) -> set[str]:
+def evict(stand: Stand, keep_ms: int = 0) -> set[str]:
     """Return the ids that are forgotten."""
     before = {name for name, _ in stand.table}
-    stand.act(stand.core.make_room(stand.now_ms, keep_ms, stand.now_ms))
+    stand.act(stand.core.evict(stand.now_ms, keep_ms, stand.now_ms))
     return before - {name for name, _ in stand.table}
 
 
-def test_the_ids_that_were_unused_longest_make_room_but_not_recent_ones() -> None:
-    assert make_room(crowded(7)) == set()
+def test_the_ids_that_were_unused_longest_are_evicted_but_not_recent_ones() -> None:
+    assert evict(crowded(7)) == set()
     stand = crowded(10)
     stand.finish(stand.state.transaction)
-    assert make_room(stand, keep_ms=8_001) == set()
-    assert make_room(stand, keep_ms=8_000) == {"1"}
-    assert make_room(stand) == {"2", "3"}
+    assert evict(stand, keep_ms=8_001) == set()
+    assert evict(stand, keep_ms=8_000) == {"1"}
+    assert evict(stand) == {"2", "3"}
     assert isinstance(stand.answers[stand.init(transactional_id="new")], TransactionKey)
 
 
@@ -161,31 +161,31 @@ def test_the_next_coordinator_gives_up_ids_in_the_same_order() -> None:
     assert [name for name, _ in table.dispensable()][:7] == list("1234567")
 
 
-def test_an_id_with_an_unfinished_transaction_makes_no_room() -> None:
+def test_an_id_with_an_unfinished_transaction_is_not_evicted() -> None:
     stand = Stand(most_ids=1)
     stand.begun()
     first = stand.opened(P)
-    assert make_room(stand) == set()
+    assert evict(stand) == set()
     stand.finish(first)
-    assert make_room(stand) == set()
+    assert evict(stand) == set()
     stand.end()
     stand.tick(WRITE_END_MS)
-    assert make_room(stand) == {ID}
+    assert evict(stand) == {ID}
 
 
-def test_rule_40_an_id_that_was_taken_over_makes_no_room() -> None:
+def test_rule_40_an_id_that_was_taken_over_is_not_evicted() -> None:
     stand = Stand(most_ids=1)
     replaced = stand.begun("a")
     stand.begun("b", takeover=1)
-    assert make_room(stand) == set()
+    assert evict(stand) == set()
     assert stand.refusal(stand.finish(replaced))[0] is Reason.PRODUCER_FENCED
     assert stand.refusal(stand.init("a"))[0] is Reason.TRANSACTIONAL_ID_TAKEN
 
 
-def test_nothing_is_committed_under_an_id_that_has_made_room() -> None:
+def test_nothing_is_committed_under_an_id_that_was_evicted() -> None:
     stand = Stand(most_ids=1)
     former = stand.begun("a")
-    assert make_room(stand) == {ID}
+    assert evict(stand) == {ID}
     assert stand.answers[stand.ask(former, P)] is TransactionRegistrationStatus.ABORTED
     assert stand.refusal(stand.finish(former))[0] is Reason.UNKNOWN_TRANSACTIONAL_ID
     assert stand.begun("b").producer_id != former.producer_id
@@ -199,16 +199,16 @@ def test_an_id_from_a_clock_that_was_ahead_does_not_hold_up_the_others() -> None
     stand.begun()
     stand.now_ms = 0
     stand.init(transactional_id="x")
-    assert make_room(stand) == {"x"}
+    assert evict(stand) == {"x"}
 
 
-def test_making_room_looks_only_at_the_ids_that_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eviction_looks_only_at_the_ids_that_go(monkeypatch: pytest.MonkeyPatch) -> None:
     stand = crowded(1_000, most_ids=1_000)
     left = stand.table.dispensable
     seen: list[object] = []
     monkeypatch.setattr(stand.table, "dispensable", lambda: (seen.append(one) or one for one in left()))
-    assert (make_room(stand, keep_ms=10**9), len(seen)) == (set(), 1)
-    assert (len(make_room(stand)), len(seen)) == (EXPIRED_AT_ONCE, 1 + EXPIRED_AT_ONCE)
+    assert (evict(stand, keep_ms=10**9), len(seen)) == (set(), 1)
+    assert (len(evict(stand)), len(seen)) == (EXPIRED_AT_ONCE, 1 + EXPIRED_AT_ONCE)
 
 
 def test_an_id_that_is_not_used_is_forgotten() -> None:

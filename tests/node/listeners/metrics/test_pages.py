@@ -72,7 +72,7 @@ async def test_slow_and_malformed_requests_end_their_connection(
     assert await http.raw(b"GET /ready HTTP/1.1\r\n") == b""
 
 
-async def test_above_the_limit_the_oldest_connection_without_a_request_makes_room(http: HttpClient) -> None:
+async def test_above_the_limit_the_oldest_connection_without_a_request_is_evicted(http: HttpClient) -> None:
     clients = [HttpClient(http._port) for _ in range(LIMIT + 1)]
     for client in clients:
         assert (await client.request("GET", "/nothing")).status == 404

@@ -35,12 +35,12 @@ def test_busy_teams_share_the_places(ads: str, shop: str) -> None:
     assert abs(sum(name.startswith(shop) for name in chosen) - MOST // 2) <= TEAM_PLACES
 
 
-def test_abandoned_groups_leave_room_for_another_teams_active_ones() -> None:
+def test_abandoned_groups_do_not_hide_another_teams_active_ones() -> None:
     active = many("shop.", 40, ACTIVE)
     assert choose(many("ads.", 1_000, BEHIND) | active, MOST) >= active.keys()
 
 
-def test_random_names_leave_room() -> None:
+def test_random_names_do_not_hide_others() -> None:
     random = {sha256(bytes(number)).hexdigest(): ACTIVE for number in range(1_000)}
     assert choose(random | many("shop-", 10, ACTIVE), MOST) >= many("shop-", 10, ACTIVE).keys()
 

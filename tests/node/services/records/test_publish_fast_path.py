@@ -283,7 +283,7 @@ async def test_a_call_that_is_cancelled_is_not_sent(node):
     assert (node.handled, node.log) == (1, [b"first", b"sent", b"stays"])
 
 
-async def test_a_node_without_room_lets_calls_wait(node):
+async def test_a_node_without_capacity_lets_calls_wait(node):
     node.holds, node.publisher.unanswered.limit = True, 1
     calls = [node.call()]
     await node.running(1)

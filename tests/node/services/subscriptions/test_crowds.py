@@ -22,7 +22,7 @@ def test_a_session_is_one_that_the_settings_allow() -> None:
     assert session_timeout_ms(1, NodeLimits(group_session_timeout_min_ms=45_000)) == 45_000
 
 
-def test_a_subscriber_that_waits_for_room_in_the_cluster_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_subscriber_that_waits_at_the_limit_of_the_cluster_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
     image = SimpleNamespace(groups={"old": None})
     assert _warning(image, "new") == ()
     monkeypatch.setattr(apply_groups, "MAX_GROUPS", 1)

@@ -11,7 +11,7 @@ from penstock.node.services.subscriptions.subscription import SubscriberAckHandl
 
 
 @pytest.mark.parametrize(
-    ("unacknowledged", "fetched", "room", "expected"),
+    ("unacknowledged", "fetched", "most", "expected"),
     [
         (0, 1, 500, 0),
         (1, 1, 500, STEP_S),
@@ -23,9 +23,9 @@ from penstock.node.services.subscriptions.subscription import SubscriberAckHandl
     ],
 )
 def test_records_gather_while_the_client_is_busy_and_not_all_of_a_response_is_there(
-    unacknowledged: int, fetched: int, room: int, expected: float
+    unacknowledged: int, fetched: int, most: int, expected: float
 ) -> None:
-    assert gathering_s(unacknowledged, fetched, room) == expected
+    assert gathering_s(unacknowledged, fetched, most) == expected
 
 
 class Group:

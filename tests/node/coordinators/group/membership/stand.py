@@ -47,9 +47,9 @@ class Stream:
     def __init__(self, members: GroupMembershipManager) -> None:
         self.sent: asyncio.Queue[pb.JoinRequest | None] = asyncio.Queue()
         self.received: asyncio.Queue[pb.JoinResponse] = asyncio.Queue()
-        self.room = asyncio.Event()
+        self.may_send = asyncio.Event()
         """While it is cleared, the stream accepts no data."""
-        self.room.set()
+        self.may_send.set()
         self.task = asyncio.create_task(members.join(self._requests(), self._take, "ipv4:127.0.0.1"))
 
     async def _requests(self) -> AsyncIterator[pb.JoinRequest]:
@@ -57,7 +57,7 @@ class Stream:
             yield request
 
     async def _take(self, data: bytes) -> None:
-        await self.room.wait()
+        await self.may_send.wait()
         self.received.put_nowait(pb.JoinResponse.FromString(data))
 
     def send(self, **request: object) -> None:

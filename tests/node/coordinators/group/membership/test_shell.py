@@ -229,13 +229,13 @@ async def test_the_end_of_the_leadership_ends_all_streams(stand: Stand) -> None:
 async def test_what_ends_a_stream_is_told_also_when_its_member_says_something_meanwhile(stand: Stand) -> None:
     stream = await stand.joined("a")
     await stream.assignment()
-    stream.room.clear()
+    stream.may_send.clear()
     stream.send(heartbeat=pb.MemberHeartbeat(sequence=1))
     await turns()
     stand.members.close(PenstockError(Reason.NOT_COORDINATOR, "node 2 is"))
     stream.send(heartbeat=pb.MemberHeartbeat(sequence=2))
     await turns()
-    stream.room.set()
+    stream.may_send.set()
     assert (await stream.error()).reason is Reason.NOT_COORDINATOR
 
 

@@ -79,7 +79,7 @@ def test_what_cannot_be_a_subscription(topics: list[str], pattern: str, text: st
 
 
 @pytest.mark.parametrize("pattern", [r"[\w.-]{1,249}", ".{1,249}", r"\pL+(\.[\pL\pN]+)*", "clicks|" * 142 + "orders"])
-def test_the_limits_leave_room_for_all_names(pattern: str, catalog: SubscribableTopics) -> None:
+def test_the_limits_allow_for_all_names(pattern: str, catalog: SubscribableTopics) -> None:
     assert check_subscription([], pattern).selected(catalog) >= ids("orders", "clicks")
 
 

@@ -1,4 +1,4 @@
-"""Removes this node's idle groups to make room in the cluster's limit of groups, or a prefix's quota (ADRs 21, 49).
+"""Evicts this node's idle groups for the cluster's limit of groups, or a prefix's quota (ADRs 21, 49).
 
 Groups without offsets go while a limit is near. A group with offsets goes only for a new one that the limit has
 refused, when that group's coordinator asks (`node/requests/group_room.py`). The functions are pure, and the class runs
@@ -29,7 +29,7 @@ from penstock.protocol.prefix_quotas import QuotaKey, prefix_of
 from penstock.raft.metadata.image import OFFSETS_TOPIC, MetadataImage, offsets_index
 from penstock.raft.metadata.prefix_usage import limited_prefixes
 
-LOG = logging.getLogger("penstock.node.coordinators.group.room")
+LOG = logging.getLogger("penstock.node.coordinators.group.eviction")
 CHECK_MS = 30_000
 REPORTED_MS = DAY_MS
 """For how long health tells of a removal."""
@@ -58,9 +58,10 @@ def crowded_prefixes(image: MetadataImage) -> tuple[str, ...]:
 
 
 def shortages(image: MetadataImage, refused: Mapping[str, bool]) -> dict[str, Shortage]:
-    """Return the prefixes that lack room for these new groups. `refused` says whether each is exempt from quotas.
+    """Return the prefixes whose limits refuse these new groups. `refused` says whether each is exempt from quotas.
 
-    A group that its own quota refuses costs the neighbours nothing: room in its prefix is room in the cluster too.
+    A group that its own quota refuses costs the neighbours nothing: a free place in its prefix is one in the cluster
+    too.
     """
     counts, waiting = _counts(image), Counter[str]()
     full = sorted(prefix for prefix, (used, most) in counts.items() if prefix != CLUSTER and used >= most)
@@ -75,7 +76,7 @@ def shortages(image: MetadataImage, refused: Mapping[str, bool]) -> dict[str, Sh
 
 
 def may_remove(usage: GroupUsage, now_ms: int, retention_ms: int) -> bool:
-    """Return whether a group may make room. The operator's `retention_ms`, if any, is the least time for offsets."""
+    """Return whether a group may be evicted. The operator's `retention_ms`, if any, is the least time for offsets."""
     if not usage.has_offsets:
         return usage.last_ms + CROWDED_RETENTION_MS <= now_ms
     return usage.runs is Runs.ONE and usage.is_abandoned(now_ms) and usage.last_ms + retention_ms <= now_ms
@@ -101,7 +102,7 @@ class _Report(NamedTuple):
     prefix: str
 
 
-class GroupRoomMaker:
+class GroupEvictor:
     """The remover of one node's groups. `coordinators` returns that node's coordinators."""
 
     def __init__(

@@ -1,11 +1,11 @@
-"""Which groups make room for a new one."""
+"""Which groups are evicted for a new one."""
 
 from types import SimpleNamespace
 
 from penstock.internal.v1.group_room_pb2 import IdleGroup
-from penstock.node.coordinators.group import room
+from penstock.node.coordinators.group import eviction
+from penstock.node.coordinators.group.eviction import CLUSTER, Shortage, choose_removals, may_remove, shortages
 from penstock.node.coordinators.group.offsets.usage import DAY_MS, GroupUsage, Runs
-from penstock.node.coordinators.group.room import CLUSTER, Shortage, choose_removals, may_remove, shortages
 from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 
 
@@ -35,7 +35,7 @@ def image_with(*names, quota):
     return MetadataImage(groups=groups, prefix_quotas={"ads.": SimpleNamespace(limits={"groups": quota})})
 
 
-def test_room_lacks_only_for_a_new_group_at_a_limit():
+def test_there_is_a_shortage_only_for_a_new_group_at_a_limit():
     assert shortages(image_with("ads.a", "ads.b", quota=3), {"ads.c": False}) == {}
     full = image_with("ads.a", "ads.b", quota=2)
     assert shortages(full, {}) == shortages(full, {"ads.b": False, "shop.a": False, "ads.copy": True}) == {}
@@ -43,7 +43,7 @@ def test_room_lacks_only_for_a_new_group_at_a_limit():
 
 
 def test_a_group_that_its_own_quota_refuses_costs_no_neighbour_its_group(monkeypatch):
-    monkeypatch.setattr(room, "MAX_GROUPS", 2)
+    monkeypatch.setattr(eviction, "MAX_GROUPS", 2)
     image = image_with("ads.a", "shop.a", quota=1)
     assert shortages(image, {"ads.b": False}) == {"ads.": (1, 1)}
     assert shortages(image, {"shop.b": False}) == {CLUSTER: (1, 1)}
