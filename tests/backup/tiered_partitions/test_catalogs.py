@@ -7,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock import _system
 from penstock.backup.errors import ArchivedObjectError, BackupError
 from penstock.backup.formats import backup_format
 from penstock.backup.formats.tier_format import spare_of
@@ -33,7 +32,6 @@ RUN_MS = DAY_MS // 12
 
 @pytest.fixture(autouse=True)
 def in_small(monkeypatch):
-    monkeypatch.setattr(_system, "sync_file", lambda _: None)  # thousands of files are written
     monkeypatch.setattr(pack_plan, "MERGED_RUNS", 3)
     monkeypatch.setattr(pack_plan, "MERGES", 2)
     monkeypatch.setattr(pack_plan, "ROW_ENTRIES", 3)

@@ -180,12 +180,11 @@ async def test_the_tests_of_its_rule_find_a_mutant(name, tmp_path, monkeypatch):
     else:  # others may have imported the function by its name
         original = getattr(owner, function)
         monkeypatch.setattr(original, "__code__", mutant_of(original, right, wrong).__code__)
-    failed = 0
     for test_name, test in vars(test_rules).items():
         if test_name.startswith(f"test_rule_{rule}_"):
             (tmp_path / test_name).mkdir()
             try:
                 await test(tmp_path / test_name)
             except AssertionError, BackupError, FileNotFoundError, pytest.fail.Exception:
-                failed += 1
-    assert failed
+                return
+    pytest.fail(f"all tests of rule {rule} pass")
