@@ -14,11 +14,9 @@ pytestmark = pytest.mark.long
 FILES = sorted(REGRESSIONS.glob("*.json"))
 SLOW = (
     "a-damaged-log-that-has-moved-away",
-    "a-small-segment-pruned-beside-a-catalog",
     "an-outage-soon-after-slow-threads",
     "pruning-writes-a-pinned-backup-back",
     "records-that-expire-before-each-backup",
-    "the-elr-outlasts-a-member-that-is-copied-again",
     "two-needed-nodes-flap",
 )
 

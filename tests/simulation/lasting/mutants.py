@@ -19,11 +19,10 @@ from penstock.raft import machine
 from penstock.raft.transport import RaftTransport
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.mutation import Mutant, Patch
-from tests.simulation import lasting
+from tests.simulation.cluster.plan import Action
 from tests.simulation.lasting import run
 from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape, shape_of
 from tests.simulation.lasting.world import LastingWorld
-from tests.simulation.runner.found import REGRESSIONS, read
 
 WORLDS = "tests.simulation.lasting"
 TRIES = 5
@@ -64,9 +63,14 @@ class OneElectionWorld(LastingWorld):
 
 
 def election_on_slow_disks(_seed: int) -> str | None:
-    """Play the kept world in which an election begins just as all disks become slow."""
-    found = read(REGRESSIONS / "election-on-slow-disks.json")
-    return OneElectionWorld(found.seed, found.actions(lasting), shape_of(found.seed)).run().failure
+    """Play a world in which an election begins just as all disks become slow."""
+    seed = 15235300378682
+    plan = (
+        Action(4.2969, "power_in_commit", who="leader", value=0.7211),
+        Action(4.3541, "pause", 2, value=0.3844),
+        LastingFault("all_disks_slow", role="transactions", value=0.5825),
+    )
+    return OneElectionWorld(seed, plan, shape_of(seed)).run().failure
 
 
 def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
