@@ -12,9 +12,7 @@ from penstock.mirror import copier
 from penstock.mirror import runner as runners
 from penstock.mirror.admin import MirrorAdmin
 from penstock.mirror.copier import CopyOptions
-from penstock.mirror.errors import (
-    MirrorReplacedError,
-)
+from penstock.mirror.errors import MirrorReplacedError
 from penstock.mirror.failover import ForcedPromotionJob
 from penstock.mirror.move import move_group
 from penstock.mirror.penstock_source import PenstockSource

@@ -1,4 +1,4 @@
-"""What a check reports of two logs, also while they change. test_check_clusters.py has real ones."""
+"""What a check reports of two logs, also while they change. simulated/test_check_clusters.py has those of nodes."""
 
 import random
 import tracemalloc

@@ -1,4 +1,4 @@
-"""The priorities of a queue in the command line, the Python client, backups and mirrors, on real nodes."""
+"""The priorities of a queue in the command line, the Python client and backups, on a real node."""
 
 from dataclasses import replace
 
@@ -6,31 +6,34 @@ import grpc
 import pytest
 
 from penstock.client import InvalidRequestError, blocking
-from tests.cluster.queues.operating_queues import Jobs
+from tests.cluster.conftest import CALM
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs
 from tests.commands import Commands
-from tests.mirror.cluster import test_mirror_jobs
-from tests.mirror.cluster.test_mirror_queues import has_settings
 
 pytestmark = pytest.mark.long
-clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    return start_cluster(1, **FEW_PARTITIONS, **CALM)
 
 
 @pytest.fixture
-def admin(clusters):
-    with blocking.Admin(clusters[0].bootstrap) as opened:
+def admin(cluster):
+    with blocking.Admin(cluster.bootstrap) as opened:
         yield opened
 
 
 @pytest.fixture
-def shell(capsys, clusters):
-    return Commands(capsys, clusters[0].bootstrap)
+def shell(capsys, cluster):
+    return Commands(capsys, cluster.bootstrap)
 
 
 @pytest.fixture
-def jobs(clusters, admin):
+def jobs(cluster, admin):
     """A queue with three jobs, and a topic `urgent` with two that it does not read yet."""
-    with grpc.insecure_channel(clusters[0].bootstrap) as channel:
-        made = Jobs(clusters[0].bootstrap, channel).create(admin, 3)
+    with grpc.insecure_channel(cluster.bootstrap) as channel:
+        made = Jobs(cluster.bootstrap, channel).create(admin, 3)
         made.urgent = f"{made.queue}-urgent"
         admin.create_topic(made.urgent, 2)
         with blocking.Producer(made.bootstrap) as producer:
@@ -139,19 +142,3 @@ def test_a_restore_gives_no_priority_to_a_live_topic_that_it_would_include(admin
     assert admin.describe_queue(jobs.queue).summary.settings == replace(saved, priorities={"later": -1})
     assert f"gives no priority to {jobs.urgent}" in text
     assert [job.topic for job in jobs.take(3)] == [jobs.topic] * 3
-
-
-async def test_a_mirror_renames_and_removes_priorities_and_gives_none_to_a_topic_that_is_no_copy(sites):
-    urgent, local = f"{sites.name}-urgent", f"{sites.name}-local"
-    await sites.admin.create_topic(urgent, 1)
-    await sites.target.create_topic(local, 1)
-    priorities = {urgent: 10, local: 5, "later": -1}
-    settings = await sites.admin.create_queue(
-        sites.name, [sites.name], priorities=priorities, lower_priority_percent=5, include_priority_topics=True
-    )
-    async with sites.mirror(renames={urgent: f"{urgent}-here"}):
-        await has_settings(sites, replace(settings, priorities={f"{urgent}-here": 10, "later": -1}))
-        off = {"lower_priority_percent": 0, "include_priority_topics": False}
-        await has_settings(
-            sites, await sites.admin.alter_queue(sites.name, priorities=dict.fromkeys(priorities, 0), **off)
-        )

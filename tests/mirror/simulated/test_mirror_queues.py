@@ -358,3 +358,20 @@ async def test_a_pause_follows_the_source_and_one_that_was_made_here_stays(sites
     await sites.target.copy_pause(sites.name, is_paused=False)
     assert any(f"penstock queue resume {sites.name}" in note for note in (await sites.promote()).notes)
     assert await sites.target.resume_queue(sites.name)
+
+
+@simulated_sites
+async def test_a_mirror_renames_and_removes_priorities_and_gives_none_to_a_topic_that_is_no_copy(sites):
+    urgent, local = f"{sites.name}-urgent", f"{sites.name}-local"
+    await sites.admin.create_topic(urgent, 1)
+    await sites.target.create_topic(local, 1)
+    priorities = {urgent: 10, local: 5, "later": -1}
+    settings = await sites.admin.create_queue(
+        sites.name, [sites.name], priorities=priorities, lower_priority_percent=5, include_priority_topics=True
+    )
+    async with sites.mirror(renames={urgent: f"{urgent}-here"}):
+        await has_settings(sites, replace(settings, priorities={f"{urgent}-here": 10, "later": -1}))
+        off = {"lower_priority_percent": 0, "include_priority_topics": False}
+        await has_settings(
+            sites, await sites.admin.alter_queue(sites.name, priorities=dict.fromkeys(priorities, 0), **off)
+        )
