@@ -6,7 +6,6 @@ from dataclasses import replace
 import grpc
 
 from penstock.client import blocking
-from penstock.client.network.channels import dial
 from penstock.protocol.calls import from_call
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
@@ -110,6 +109,7 @@ class _Tapped:
 def tapped(client, tap):
     """Pass the QueueService calls of a client that is not open yet through `await tap(method, request, call)`."""
     inner = getattr(client, "_inner", client)
+    dial = inner._dependencies.dial
     inner._dependencies = replace(inner._dependencies, dial=lambda *given: _Tapped(dial(*given), tap))
     return client
 

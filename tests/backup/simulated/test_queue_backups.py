@@ -1,10 +1,9 @@
-"""Queues in backups and restores, on real nodes."""
+"""Queues in backups and restores, in simulated clusters."""
 
 import asyncio
 import json
 import re
 import shlex
-from contextlib import contextmanager
 from dataclasses import replace
 
 import grpc
@@ -19,46 +18,71 @@ from penstock.backup.plans.queue_plan import PAGE_JOBS
 from penstock.backup.rate_limiter import ByteRateLimiter
 from penstock.backup.restore import queue_restore
 from penstock.backup.restore.restore_job import RestoreJob, RestoreOptions
-from penstock.client import TopicPartition, blocking
-from penstock.client.local.plan import make_plan
-from penstock.client.local.ports import free_ports
+from penstock.client import Producer, TopicPartition
 from penstock.internal.v1.metadata_pb2 import MetadataCommand
 from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
-from tests.cluster.conftest import CALM
+from penstock.protocol.calls import answer_of
+from penstock.v1 import queue_service_pb2 as pb
+from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
+from tests.backup.operating import BlockingAdmin
 from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, tapped
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, PATIENCE_S, seconds
-from tests.cluster.reading import POLL_S
 from tests.commands import Commands
-from tests.nodes import formatted, running
-from tests.waiting import wait_until
+from tests.simulation.scripted import SimulatedCluster, simulated
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
 
-@contextmanager
-def new_node(folder):
-    with running(formatted(folder, make_plan(free_ports(2), limits=CALM | FEW_PARTITIONS))) as cluster:
-        yield cluster.bootstrap
+class SimulatedJobs(Jobs):
+    """Makes each call with a new asyncio client, and waits for it."""
 
+    def __init__(self, cluster):
+        self.bootstrap = cluster.bootstrap
+        self.queue, self.topic, self.dead = "queue", "queue-jobs", "queue-dead"
 
-@pytest.fixture(scope="module")
-def bootstrap(tmp_path_factory):
-    with new_node(tmp_path_factory.mktemp("node")) as address:
-        yield address
+    def send(self, count, partition=0):
+        async def work():
+            async with Producer(self.bootstrap) as producer:
+                for number in range(count):
+                    await producer.send(self.topic, b"%d" % number, partition=partition)
+
+        asyncio.run(work())
+
+    async def ask(self, method, **fields):
+        request = getattr(pb, f"{method}Request")(queue=self.queue, **fields)
+        async with grpc.aio.insecure_channel(self.bootstrap) as channel:
+            return await answer_of(getattr(QueueServiceStub(channel), method)(request, timeout=PATIENCE_S))
+
+    def call(self, method, **fields):
+        return asyncio.run(self.ask(method, **fields))
+
+    def until(self, **expected):
+        def holds(answer):
+            return all(getattr(answer.summary.counts, name) == count for name, count in expected.items())
+
+        asyncio.run(until(lambda: self.ask("DescribeQueue"), holds))
 
 
 @pytest.fixture
-def admin(bootstrap):
-    """Each test begins without topics and queues."""
-    with blocking.Admin(bootstrap) as opened:
-        wipe(opened)
-        yield opened
+def cluster():
+    with SimulatedCluster(1, FEW_PARTITIONS).running() as running:
+        yield running
 
 
 @pytest.fixture
-def jobs(bootstrap):
-    with grpc.insecure_channel(bootstrap) as channel:
-        yield Jobs(bootstrap, channel)
+def bootstrap(cluster):
+    return cluster.bootstrap
+
+
+@pytest.fixture
+def admin(cluster):
+    return BlockingAdmin(cluster)
+
+
+@pytest.fixture
+def jobs(cluster):
+    return SimulatedJobs(cluster)
 
 
 @pytest.fixture
@@ -99,7 +123,7 @@ def with_tap(bootstrap, place, tap, *, restores):
     return asyncio.run(work())
 
 
-def test_a_new_cluster_goes_on_where_the_queue_was(shell, admin, jobs, tmp_path, capsys):
+def test_a_new_cluster_goes_on_where_the_queue_was(cluster, shell, admin, jobs, tmp_path, capsys):
     held = PAGE_JOBS + 100
     taken = jobs.create(admin, 10 + held + 5, ordered=True, max_deliveries=7).take(10 + held)
     jobs.settle(taken[:1], GIVE_UP)
@@ -116,17 +140,17 @@ def test_a_new_cluster_goes_on_where_the_queue_was(shell, admin, jobs, tmp_path,
     assert document_of(place)["format"] == 4
     assert not any("default_deliveries_named" in one["settings"] for one in document_of(place)["backup"]["queues"])
     assert [one["name"] for one in document_of(place)["backup"]["topics"]] == [jobs.dead, jobs.topic]
-    with new_node(tmp_path / "new") as address, blocking.Admin(address) as new, grpc.insecure_channel(address) as to:
-        restore = Commands(capsys, address)
-        assert restore("backup", "restore", place, "--dry-run")["queues"] == [jobs.queue, "unused"]
-        assert new.list_queues() == []
-        assert restore("backup", "restore", place)["notes"] == []
-        assert [one.settings for one in new.list_queues()] == [one.settings for one in admin.list_queues()]
-        worker = Jobs(address, to, jobs.queue)
-        assert worker.take_all(1 + held + 5) == [(3, 2), *((offset, 1) for offset in range(10, 10 + held + 5))]
-        worker.until(waiting=1, delayed=1)
-        assert restore("queue", "retry", jobs.queue)["retried"] == 1
-        assert worker.take_all(1) == [(1, 1)]
+    other = cluster.another(**FEW_PARTITIONS)
+    new, restore = BlockingAdmin(other), Commands(capsys, other.bootstrap)
+    assert restore("backup", "restore", place, "--dry-run")["queues"] == [jobs.queue, "unused"]
+    assert new.list_queues() == []
+    assert restore("backup", "restore", place)["notes"] == []
+    assert [one.settings for one in new.list_queues()] == [one.settings for one in admin.list_queues()]
+    worker = SimulatedJobs(other)
+    assert worker.take_all(1 + held + 5) == [(3, 2), *((offset, 1) for offset in range(10, 10 + held + 5))]
+    worker.until(waiting=1, delayed=1)
+    assert restore("queue", "retry", jobs.queue)["retried"] == 1
+    assert worker.take_all(1) == [(1, 1)]
 
 
 def test_a_job_that_is_given_up_during_the_backup_is_not_lost(bootstrap, shell, admin, jobs, tmp_path):
@@ -235,7 +259,7 @@ def test_a_dead_letter_topic_alone_comes_back_with_what_was_retried(shell, admin
     restore = ("backup", "restore", tmp_path, "--topics", jobs.dead)
     jobs.call("Take", topics=[jobs.topic], wait=seconds(0))
     assert "it has workers" in shell.refusal(*restore)
-    wait_until(lambda: not admin.describe_queue(jobs.queue).workers)
+    asyncio.run(until(lambda: jobs.ask("DescribeQueue"), lambda answer: not answer.workers, every_s=0.5))
     assert shell(*restore)["queues"] == [jobs.queue]
     assert admin.retry_jobs(jobs.queue).retried == 1
     assert jobs.take_all(1) == [(1, 1)]
@@ -373,7 +397,8 @@ def test_a_damaged_state_is_found_before_any_change(shell, admin, jobs, saved, s
     assert len(jobs.take_all(4)) == 4
 
 
-async def test_more_producer_ids_are_restored_than_the_controller_allocates_at_once(bootstrap):
+@simulated(nodes=1)
+async def test_more_producer_ids_are_restored_than_the_controller_allocates_at_once(node):
     """A cluster has so many after the last resort."""
 
     async def allocated():
@@ -381,12 +406,10 @@ async def test_more_producer_ids_are_restored_than_the_controller_allocates_at_o
         return sum(one.allocate_producer_ids.at_least for one in entries)
 
     block = MetadataCommand(allocate_producer_ids={"count": 2_000 * MAX_PRODUCER_IDS + 1})
-    async with BackupAdmin(bootstrap) as cluster:
+    async with BackupAdmin(node.bootstrap) as cluster:
         before = await allocated()
         await cluster.restore_metadata([block.SerializeToString()], validate_only=False)
-        async with asyncio.timeout(PATIENCE_S):
-            while await allocated() <= before + 2_000 * MAX_PRODUCER_IDS:  # noqa: ASYNC110  it is applied later
-                await asyncio.sleep(POLL_S)
+        await until(allocated, lambda count: count > before + 2_000 * MAX_PRODUCER_IDS)
 
 
 def test_a_paused_queue_comes_back_paused_and_a_restore_resumes_none(shell, admin, jobs, saved):
