@@ -227,8 +227,8 @@ def _lack_of_capacity(outcomes: _Outcomes, source: RegistryContents, target: pb.
     needed = sum(sizes.values())
     if needed <= target.free_bytes:
         return []
-    free = f"the registry here has room for {target.free_bytes:,}"
-    return [f"the source's new schemas have {needed:,} bytes after compression, and {free}. {_REMEDY}"]
+    capacity = f"the registry here has room for {target.free_bytes:,}"
+    return [f"the source's new schemas have {needed:,} bytes after compression, and {capacity}. {_REMEDY}"]
 
 
 def _conflict_error(conflicts: Collection[str], outcomes: _Outcomes) -> MirrorError:

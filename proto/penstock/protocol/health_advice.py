@@ -380,7 +380,7 @@ CONDITIONS: Mapping[str, ConditionText] = {
         "all its clients wait longer; if it gets worse, the node counts as down and loses its leaderships",
         "`penstock client list` shows which client keeps it busy, and `penstock quota set` limits that client. If its "
         "machine lacks processor time, end other programs there, or give it more",
-        one="broker {node_id} is overloaded: {figures}",
+        one="broker {node_id} is overloaded: {figures}",  # the detail has the node's stats, as a text
         many="{nodes} are overloaded",
         each="{figures}",
     ),

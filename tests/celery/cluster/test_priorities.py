@@ -100,7 +100,7 @@ def test_at_a_quota_tasks_go_without_priority_until_it_is_raised(
     sender = kombu.connect(**STEPS)
     kombu.admin.set_prefix_quota(f"{kombu.prefix}.", {"partitions": 7})
     send(sender, 9, 3, 0)
-    kombu.send("the quota has room for a second queue", queue="other")
+    kombu.send("the quota allows a second queue", queue="other")
     assert taken(kombu, 3) == [9, 3, 0]
     assert ["partitions=7" in line for line in warnings(caplog)] == [True]
     kombu.admin.set_prefix_quota(f"{kombu.prefix}.", {"partitions": 100})

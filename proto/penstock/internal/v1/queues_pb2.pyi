@@ -696,7 +696,7 @@ class QueueLogEntries(_message.Message):
     has_expired: _builtins.bool
     due_ms: _builtins.int
     reason: _builtins.str
-    """with a parcel"""
+    """with `parcel`"""
     suspect: _builtins.bool
     backoff_ms: _builtins.int
     """the delay with which a worker has put them back; it ends at due_ms"""
