@@ -17,7 +17,6 @@ from penstock.backup.copies.denials import concerns, lacking_denials, with_inher
 from penstock.backup.plans.acl_text import ANONYMOUS, ANYONE, acl_text, kept_note
 from penstock.client.admin import Admin
 from penstock.client.admin.access import CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, Acl
-from penstock.client.admin.wildcards import wildcard_admits_all
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.source import MirrorSource
 from penstock.mirror.topics import TopicAction, TopicPlan, TopicSelection
@@ -112,20 +111,17 @@ async def copy_acls(
 class _SourceAcls(NamedTuple):
     acls: list[Acl]
     unsupported_notes: list[str]
-    opening: frozenset[str]
-    """See `opening_principals`."""
+    would_open: bool
+    """See `would_open`."""
 
 
 async def _read(source: MirrorSource, target: Admin) -> _SourceAcls:
-    return _SourceAcls(*await source.acls(), await opening_principals(source, target))
+    return _SourceAcls(*await source.acls(), await would_open(source, target))
 
 
-async def opening_principals(source: MirrorSource, target: Admin) -> frozenset[str]:
-    """Return the principals whose ACLs admit callers without a login at the target, if the source may refuse those."""
-    if (await target.identity()).require_login or not await source.requires_login():
-        return frozenset()
-    has_older_node = any(map(wildcard_admits_all, await target.list_brokers()))
-    return frozenset({ANONYMOUS, ANYONE} if has_older_node else {ANONYMOUS})
+async def would_open(source: MirrorSource, target: Admin) -> bool:
+    """Return whether an ACL for `ANONYMOUS` admits callers at the target whom the source may refuse."""
+    return not (await target.identity()).require_login and await source.requires_login()
 
 
 async def _copy(
@@ -133,7 +129,7 @@ async def _copy(
 ) -> AclCopy:
     existing, unsupported_notes = set(await target.list_acls()), found.unsupported_notes
     plan = plan_acls(found.acls, names, [topic.name for topic in await target.list_topics()], existing, later)
-    plan = closed_to_anonymous(plan, existing, found.opening)
+    plan = closed_to_anonymous(plan, existing) if found.would_open else plan
     new = [acl for acl in plan.acls if acl not in existing]
     _check_capacity(existing, new)
     notes = [*plan.notes, *unsupported_notes, *(await _target_notes(target, plan.acls) if plan.acls else ())]
@@ -166,7 +162,7 @@ class AclAdder:
         self._source = source
         self._target = target
         self._tell = tell
-        self._found = _SourceAcls([], [], frozenset())
+        self._found = _SourceAcls([], [], would_open=False)
         self._planned: set[Acl] = set()
         self._covered: set[str] = set()
         """The topics that have their ACLs, by their names at the source."""
@@ -210,7 +206,7 @@ class AclAdder:
             self._tell(f"new topics get the ACLs that were read before: {error}")
         existing = set(await self._target.list_acls())
         plan = plan_new_topics(self._found.acls, names, self._planned | existing)
-        plan = closed_to_anonymous(plan, existing, self._found.opening)
+        plan = closed_to_anonymous(plan, existing) if self._found.would_open else plan
         new = [acl for acl in plan.acls if acl not in existing]
         _check_capacity(existing, new)
         await _add(self._target, new)
@@ -358,44 +354,16 @@ def spelled_out(acls: Iterable[Acl], topics: Collection[str]) -> Iterator[Acl]:
             yield acl
 
 
-def closed_to_anonymous(plan: AclPlan, here: Collection[Acl], principals: Collection[str]) -> AclPlan:
-    """Return the plan without what its ACLs for these `opening_principals` would allow callers without a login.
-
-    A new ACL for `ANONYMOUS` is left out. One for `User:*` gets a denial for them, or is left out if that denial would
-    end a right that they have in the target, whose ACLs are `here`.
-    """
-    opening = [acl for acl in plan.acls if acl not in here and not acl.denies and acl.principal in principals]
-    in_use = [
-        acl for acl in here if not acl.denies and acl.principal in {ANYONE, ANONYMOUS} and _denial(acl) not in here
-    ]
-    withheld = {
-        acl for acl in opening if acl.principal == ANONYMOUS or any(limits(_denial(acl), one) for one in in_use)
-    }
-    denials = list(dict.fromkeys(_denial(acl) for acl in opening if acl not in withheld))
+def closed_to_anonymous(plan: AclPlan, here: Collection[Acl]) -> AclPlan:
+    """Return the plan without the ACLs that allow something to `ANONYMOUS`, unless the target has them `here`."""
+    withheld = [acl for acl in plan.acls if acl not in here and not acl.denies and acl.principal == ANONYMOUS]
     notes = [
         f"{_text(acl)} is not copied: here it would admit callers without a login. Set security.require_login here, "
         "and copy the ACLs again"
-        for acl in opening
-        if acl in withheld
+        for acl in withheld
     ]
-    if denials:
-        resources = listed(acl.resource_name + ANY * acl.prefixed for acl in denials)
-        notes.append(
-            f"this cluster admits callers without a login, so they are denied what is allowed to {ANYONE!r}: "
-            f"{resources}. With security.require_login here, these denials are not needed"
-        )
-    acls = list(dict.fromkeys([*denials, *(acl for acl in plan.acls if acl not in withheld)]))
+    acls = [acl for acl in plan.acls if acl not in withheld]
     return AclPlan(acls, plan.left_out + len(withheld), [*notes, *plan.notes])
-
-
-def without_closed(here: Collection[Acl]) -> set[Acl]:
-    """Return the target's ACLs as `closed_to_anonymous` found them, so that it plans its denials again."""
-    return {acl for acl in here if acl.denies or acl.principal != ANYONE or _denial(acl) not in here}
-
-
-def _denial(acl: Acl) -> Acl:
-    """Return the ACL that keeps callers without a login from all that `acl` is about."""
-    return replace(acl, principal=ANONYMOUS, operation="all", denies=True, host=ANY)
 
 
 class TopicRenaming:

@@ -481,8 +481,6 @@ def resets_for(config: pb.TopicConfig, present: TargetTopic, lifted: Collection[
     unwanted = {*lifted, *(["remote_storage"] if _is_against_tier(config) else [])}
     of_tiers = set(_OF_TIERS) - (unwanted if present.config.remote_storage else set())
     not_reset = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, of_tiers)
-    if not present.config.key_index:  # nodes of 0.21 refuse to reset a setting that they do not know
-        not_reset.add("key_index")
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in not_reset)
     # An entry "KEY=VALUE" of `explicit` is reset by the name "KEY=".
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)

@@ -20,10 +20,9 @@ from penstock.mirror.acls import (
     held_back,
     limits,
     listed,
-    opening_principals,
     plan_acls,
     spelled_out,
-    without_closed,
+    would_open,
 )
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.penstock_source import PenstockSource
@@ -70,13 +69,13 @@ class UserCopier:
         """The source's last whole answer. It has hashes, and is never logged."""
         self._source = source
         self._target = target
-        self._opening = frozenset[str]()
+        self._would_open = False
 
     async def read(self) -> bool:
         """Ask the source. Return whether its users or ACLs may have changed since the last time."""
         answer = await self._source.read_access(self.found.users)
         if not answer.unchanged:
-            self._opening = await opening_principals(self._source, self._target)
+            self._would_open = await would_open(self._source, self._target)
             self.found = answer
         return not answer.unchanged
 
@@ -85,7 +84,7 @@ class UserCopier:
         users, here = self.found.users, set(await self._target.list_acls())
         plan = plan_followed_acls(map(acl_of, self.found.acls), users.origin, present, here, scope)
         plan = without_stops(plan, present.values(), here, await self._target.identity(), scope.plans)
-        plan = closed_to_anonymous(plan, without_closed(here), self._opening)
+        plan = closed_to_anonymous(plan, here) if self._would_open else plan
         answer = await self._target.copy_access(users, plan.acls, validate_only=validate_only)
         if answer.outdated:
             users.version = 0  # the next read gets a whole answer

@@ -317,7 +317,7 @@ def restart_check(
     A yes is a reservation: no other node gets one until this node has restarted and is in sync. Stop it within 5
     minutes, or ask again with --renew. --dry-run reserves nothing.
 
-    For a node of an older version, it also says who would lose access if the node came back with this one.
+    For a node of an older version, it also says if the cluster has nodes that are too old to run beside this one.
 
     \b
     Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstock
@@ -337,7 +337,8 @@ def restart_check(
 
     async def once(admin: Admin) -> int:
         names: dict[str, Any]
-        notes = await upgrade_notes(admin, target)  # first, so that no failure leaves a reservation behind
+        # This is asked first, so that no failure leaves a reservation behind.
+        notes = upgrade_notes(await admin.list_brokers(), target)
         if isinstance(target, int):
             check = await admin.check_downtime(target, **options)
             subject, names = f"node {target}", {"node_id": target}

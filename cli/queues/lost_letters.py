@@ -30,7 +30,7 @@ async def _letters_of(admin: Admin, queue: str, topics: Collection[str] | None) 
         chosen = sum(one.counts.dead for one in description.partitions if topics is None or one.topic in topics)
         count = total if topics is None else chosen
         return counted(count, "dead letter") if count else ""
-    # A new coordinator may still be counting, and one before 0.22 never does.
+    # A new coordinator may still be counting.
     with suppress(PenstockError):
         found = await admin.retry_jobs(queue, max_jobs=1, validate_only=True)
         if found.retried or found.more:

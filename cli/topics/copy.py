@@ -146,7 +146,7 @@ async def _check_retention(settings: Settings, admin: Admin, endpoints: TopicCop
 async def _keep_denials(settings: Settings, admin: Admin, source: str, target: str) -> None:
     try:
         of_source = await _denials_of(admin, source)
-    except AccessDeniedError:  # a node before 0.22 tells only those who may describe the cluster
+    except AccessDeniedError:
         text = f"You may not list the denials of {source}, so {target} does not get those that it may have."
         if settings.dry_run or settings.yes:
             say(text)

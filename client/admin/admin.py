@@ -801,7 +801,7 @@ class Admin:
         """Stop a queue from giving out jobs. When this returns, it leases none to any worker until it is resumed.
 
         Running jobs can be extended and settled. Producers, delays and retention go on. After OutcomeUnknownError,
-        call it again. Raises UnsupportedError while a node is too old.
+        call it again.
         """
         request = queue_pb.PauseQueueRequest(queue=name, validate_only=validate_only)
         return await queues.pause_queue(self._caller, request)

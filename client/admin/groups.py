@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from typing import Literal, NamedTuple
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
@@ -440,14 +439,7 @@ async def apply_resets(caller: AdminCaller, group_id: str, resets: Sequence[Offs
     if not wanted:
         return list(resets)
     request = pb.ResetOffsetsRequest(group_id=group_id, previewed=pb.PreviewedResets(resets=wanted.values()))
-    try:
-        answer = await caller.change(lambda c: c.groups.ResetOffsets, request, pb.ResetOffsetsResponse, repeatable=True)
-    except InvalidRequestError as error:
-        if error.reason is not Reason.INVALID_ARGUMENT:
-            raise
-        answer = pb.ResetOffsetsResponse()
-    if not answer.resets:  # a node of 0.21 does not know `previewed`
-        return await commit_resets(resets, partial(alter_offsets, caller, group_id))
+    answer = await caller.change(lambda c: c.groups.ResetOffsets, request, pb.ResetOffsetsResponse, repeatable=True)
     results = {(one.topic_id, one.partition): reset_of(one) for one in answer.resets}
     return [results.get((one.topic_id, one.partition), one) for one in resets]
 

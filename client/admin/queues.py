@@ -91,7 +91,7 @@ class QueueCounts:
     vanished: int
     """Jobs that retention, a trim or compaction deleted before they were settled."""
     dead: int = 0
-    """Dead letters that were neither retried nor dropped, a few seconds ago. A node before 0.22 counts none."""
+    """Dead letters that were neither retried nor dropped, a few seconds ago."""
 
 
 @dataclass(frozen=True, slots=True)

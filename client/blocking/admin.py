@@ -572,7 +572,7 @@ class Admin(BlockingClient):
         """Stop a queue from giving out jobs. When this returns, it leases none to any worker until it is resumed.
 
         Running jobs can be extended and settled. Producers, delays and retention go on. After OutcomeUnknownError,
-        call it again. Raises UnsupportedError while a node is too old.
+        call it again.
         """
         return self._run(self._inner.pause_queue(name, validate_only=validate_only))
 

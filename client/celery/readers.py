@@ -26,8 +26,6 @@ from penstock.v1 import cluster_service_pb2 as pb
 
 REFRESH_MS = 5_000
 """How often the client asks which nodes are fenced, in case it is watching one that is frozen."""
-ATTENDING = "kombu@"
-"""Begins the name of each worker. A purge of 0.21 takes a worker without it for one that hides at some queues."""
 PROBE_S = 0.5
 """How often a worker that stops asks whether any node is there."""
 SILENT_S = 3.0
@@ -126,7 +124,7 @@ class Readers:
         if self._has_stopped:
             raise _closed()
         reader = QueueReader(config, self._config, self._session, None)
-        reader.wording, reader.worker = WORDING, ATTENDING + reader.worker
+        reader.wording = WORDING
         reader.share(self._separation)
         self._readers.append(reader)
         return reader

@@ -35,7 +35,6 @@ from penstock.node.services.coordination.queue_service import QueueService
 from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.count_limits import Count, CountLimit
-from penstock.raft.metadata.command import check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.v1.access_service_pb2 import OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
@@ -63,7 +62,7 @@ class QueueSubsystem(CoordinatingSubsystem):
     ) -> None:
         """`leaders` looks up offsets at the partitions' leaders."""
         self._config, self._records = node.config, records
-        self._view, self._controller = cluster.view, membership.client
+        self._view = cluster.view
         self._authorizer = access.authorizer if access.is_on else None
         node_id, limits, view, locator = node.config.node_id, node.config.limits, cluster.view, records.locator
         self._peers = MultiplexClient()
@@ -79,7 +78,6 @@ class QueueSubsystem(CoordinatingSubsystem):
                 request, LETTER_TIMEOUT_S, is_dead_letters=True, frees_records=frees_records
             ),
             create_letter_topic=partial(create_letter_topic, membership.client, view),
-            raise_level=self._raise_level,
             cache_bytes=limits.queue_cache_bytes,
             open_jobs=limits.queue_open_jobs,
         )
@@ -130,10 +128,6 @@ class QueueSubsystem(CoordinatingSubsystem):
 
     async def _await_metadata(self, version: int) -> None:
         await self.router.await_metadata(version)
-
-    async def _raise_level(self, level: int) -> None:
-        check_level(self._view.image, level)
-        await self._controller.require_level(level, LETTER_TIMEOUT_S)
 
     def _check_letters(self, queue: QueueInfo, source: str, target: str) -> None:
         """Raise ACCESS_DENIED unless the user who set the dead-letter topic may read `source` and write `target`."""

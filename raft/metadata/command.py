@@ -19,7 +19,7 @@ from penstock.v1 import common_pb2 as common
 SUPPORTED_LEVEL = 26
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
-OLDEST_LEVEL = 23
+OLDEST_LEVEL = 25
 """Lowest feature level at which a node serves. The levels below it matter only for replaying stored commands."""
 
 REASSIGNMENT_LEVEL = 2

@@ -188,8 +188,8 @@ class GroupApi(group_service_pb2_grpc.GroupServiceServicer):
 
     def _reset(self, request: Any) -> Any:
         group = self.groups.find_empty(request.group_id)
-        if request.HasField("previewed"):  # as a node of 0.21
-            refuse(Reason.INVALID_ARGUMENT, "the target is missing")
+        if request.HasField("previewed"):
+            return self._reset_as_previewed(request)
         chosen = {(self.groups.name_of(one.topic_id), one.partition) for one in request.partitions}
         for topic in request.topics:
             chosen |= {(topic, one.partition) for one in self.groups.cluster.topics[topic].partitions}
@@ -198,6 +198,13 @@ class GroupApi(group_service_pb2_grpc.GroupServiceServicer):
         answer = pb.ResetOffsetsResponse()
         for topic, partition in sorted(chosen):
             self._reset_one(request, topic, partition, answer.resets.add(topic=topic, partition=partition))
+        return answer
+
+    def _reset_as_previewed(self, request: Any) -> Any:
+        answer = pb.ResetOffsetsResponse(resets=request.previewed.resets)
+        for reset in answer.resets:
+            reset.topic = self.groups.name_of(reset.topic_id)
+            self.groups.commit(request.group_id, reset.topic, reset.partition, reset.offset)
         return answer
 
     def _reset_one(self, request: Any, topic: str, partition: int, reset: pb.OffsetReset) -> None:

@@ -143,20 +143,20 @@ def test_the_check_refuses_what_a_node_would_before_it_changes_anything(check, v
     assert problem in log
 
 
-def test_the_check_knows_the_nodes_variables_and_says_who_loses_rights(check):
+def test_the_check_knows_the_nodes_variables_and_says_what_stands_against_the_upgrade(check):
     values = values_of(BOTH, "access_control: 'on', certificate_names: ['${RULE}']")
     values += "env: [{name: RULE, value: DEFAULT}, {name: PENSTOCK_TOKEN, value: of-the-nodes}]"
-    code, log, _ = check(values, {"after_upgrade": ["an ACL for User:* ends for callers without a login"]})
+    code, log, _ = check(values, {"after_upgrade": ["it may not serve, since nodes [1] are older than 0.22"]})
     assert code == 0, log
     assert "/metrics" in log
-    assert "an ACL for User:*" in log
+    assert "nodes [1] are older than 0.22" in log
     assert os.environ.get("PENSTOCK_TOKEN") != "of-the-nodes"
 
 
 def test_a_cluster_that_is_down_can_be_upgraded(check):
     code, log, _ = check("replicas: 1\nvoters: 1", {"error": {"message": "no node runs"}})
     assert code == 0
-    assert "could not be asked whether somebody loses rights: no node runs" in log
+    assert "could not be asked whether its nodes can run beside this version: no node runs" in log
 
 
 def test_the_check_needs_no_keys_and_passes_an_empty_prefix_on(check):

@@ -37,6 +37,8 @@ ORDERS = {"orders": "orders"}
 
 
 def may(acls, operation, topic, user="ann"):
+    if user == "ANONYMOUS":  # `User:*` allows only those who have logged in
+        acls = [acl for acl in acls if acl.denies or acl.principal != "User:*"]
     theirs = acls_for([acl_of_message(acl_message(acl)) for acl in acls], frozenset({f"User:{user}", "User:*"}), "::1")
     return allows(theirs, RequiredPermission(OPERATIONS[operation], RESOURCE_TYPES["topic"], topic))
 
@@ -44,10 +46,9 @@ def may(acls, operation, topic, user="ann"):
 @given(*[st.lists(ACLS | ACLS.map(lambda acl: replace(acl, principal="User:ANONYMOUS")), max_size=4)] * 2, NAMES)
 def test_callers_without_a_login_get_nothing_from_a_source_that_requires_one(acls, here, names):
     plan = plan_acls(acls, names, here=here)
-    opening = {"User:*", "User:ANONYMOUS"}
-    closed = closed_to_anonymous(plan, here, opening).acls
+    closed = closed_to_anonymous(plan, here).acls
     assert closed == sorted(closed, key=lambda acl: not acl.denies)
-    assert set(closed_to_anonymous(plan, {*here, *closed}, opening).acls) <= {*here, *closed}
+    assert set(closed_to_anonymous(plan, {*here, *closed}).acls) <= {*here, *closed}
     source_denials = [acl for acl in plan.acls if acl.denies]
     for operation, topic in product(("read", "describe", "write"), [*TOPICS, *names.values()]):
         before = may([*here, *source_denials], operation, topic, "ANONYMOUS")

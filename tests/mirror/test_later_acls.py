@@ -9,13 +9,10 @@ from hypothesis import strategies as st
 
 from penstock.client.admin.access import Acl, Identity
 from penstock.mirror.acls import (
-    AclPlan,
     LaterTopics,
-    closed_to_anonymous,
     held_back,
     plan_acls,
     plan_new_topics,
-    without_closed,
 )
 from penstock.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.mirror.topics import TargetTopic, TopicSelection, promoted_from
@@ -75,14 +72,6 @@ def test_promoted_topics_and_those_of_another_mirror_keep_their_acls():
     present = copy("eu", promoted=True, source_name="done") | copy("other") | copy("foreign", "site-c/1")
     plan = plan_followed_acls(acls, "site-a/1", present, acls[3:], MirrorScope(TopicSelection(["mine"])))
     assert {acl.resource_name for acl in plan.acls} == {"eu", "other", "coming"}
-
-
-def test_the_denials_for_callers_without_a_login_stay_with_each_copy():
-    plan = AclPlan([Acl("User:*", "read", "topic", "orders")], 0, [])
-    opening = {"User:*", "User:ANONYMOUS"}
-    first = closed_to_anonymous(plan, set(), opening).acls
-    assert len(first) == 2
-    assert closed_to_anonymous(plan, without_closed(first), opening).acls == first
 
 
 def test_no_new_denial_stops_a_promoted_topic():

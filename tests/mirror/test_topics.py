@@ -201,11 +201,11 @@ def test_a_copy_keeps_its_tier_unless_the_operator_or_another_setting_ends_it(co
     assert {name for name in resets if name.startswith(("remote_", "local_"))} == expected
 
 
-def test_a_copy_follows_key_index_and_older_nodes_are_not_asked_to_reset_it():
+def test_a_copy_follows_key_index():
     assert config_of(source_topic("t", key_index=True), TopicSelection(), 2).key_index
-    for is_set in (True, False):
-        present = TargetTopic("t", b"x", 1, 2, "", config=config_message({"key_index": is_set}))
-        assert ("key_index" in resets_for(config_message({}), present)) == is_set
+    present = TargetTopic("t", b"x", 1, 2, "", config=config_message({"key_index": True}))
+    assert "key_index" in resets_for(config_message({}), present)
+    assert "key_index" not in resets_for(config_message({"key_index": True}), present)
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,6 @@ PACKAGES = ("penstock.v1", "penstock.internal")
 """The nodes' own messages count too: nodes of two versions work together while a cluster is updated."""
 OF_THE_CONSOLE = ("penstock/internal/v1/console.proto", "penstock/internal/v1/console_records.proto")
 """These pass only between a node and the page that it serves, so both sides always have one version."""
-WITHDRAWN = ("penstock/internal/v1/faults.proto",)
-"""The record of 0.21 has these, but only nodes before 0.21 served them."""
 
 
 def record_messages() -> FileDescriptorSet:
@@ -60,7 +58,7 @@ def _add(file: Any, files: dict[str, FileDescriptor]) -> None:
 def _facts(files: Iterable[Any], pool: Any) -> Iterator[str]:
     """Say in lines what `pool` has of the names in `files`."""
     for file in files:
-        if not file.name.startswith("penstock/") or file.name in OF_THE_CONSOLE + WITHDRAWN:
+        if not file.name.startswith("penstock/") or file.name in OF_THE_CONSOLE:
             continue
         for message in file.message_type:
             yield from _message(_found(pool.FindMessageTypeByName, f"{file.package}.{message.name}"))

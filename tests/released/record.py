@@ -2,7 +2,7 @@
 
 `python -m tests.released.record CHECKOUT` runs with the virtual environment of this repository and the Penstock of the
 checkout. It adds a folder and a line (releases.py), by which the tests here take the release up. A checkout is refused
-if it has changes, or lacks something that a release since 0.21 has offered.
+if it has changes, or lacks something that a release since 0.22 has offered.
 """
 
 import json

@@ -29,7 +29,7 @@ SINCE_PRIORITIES = RELEASES[6:]
 """These have priorities, quotas of prefixes, copied users, Celery's revocations, and a backup by a wrong clock."""
 SINCE_KEYS = RELEASES[7:]
 """These have indexes of keys, paused queues, a default dead-letter topic, lost deliveries, and groups used once."""
-PROMISED = RELEASES[6:]
+PROMISED = RELEASES[7:]
 """Their programs keep working. The records of earlier releases have only what their nodes stored, and its settings."""
 
 

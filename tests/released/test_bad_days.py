@@ -60,4 +60,6 @@ def test_the_stories_find_the_faults_of_releases(tmp_path: Path, release: str) -
 @pytest.mark.timeout(TIMEOUT_S)
 def test_the_transactions_find_the_fault_of_reading_uncommitted_records(tmp_path: Path) -> None:
     stories = [each for each in STORIES if each.program.startswith("nightly_")]
-    assert all(each.failure for each in play(stories, tmp_path, "f43eb76", has_bad_day=False, forces_transactions=True))
+    check(play(stories, tmp_path / "without", "3a1e8e4", has_bad_day=False))
+    outcomes = play(stories, tmp_path / "with", "3a1e8e4", has_bad_day=False, forces_transactions=True)
+    assert all(each.failure for each in outcomes)

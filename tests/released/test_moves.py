@@ -51,7 +51,7 @@ def short_lived_topics(admin: blocking.Admin) -> Iterator[None]:
 @pytest.mark.nightly
 @pytest.mark.parametrize(("old", "release"), [*product(["nodes", "commands"], PROMISED), ("nothing", PROMISED[-1])])
 def test_partitions_move_whichever_side_is_old(tmp_path: Path, old: str, release: str) -> None:
-    released = ("env", f"PYTHONPATH={unpack_code(tmp_path / 'released', release)}")
+    released = ("env", f"PYTHONPATH={unpack_code(release)}")
     plan = make_plan(free_ports(8), limits=CALM)
     cluster = DevCluster.create(tmp_path / "cluster", plan, (*released * (old == "nodes"), *PENSTOCKD))
 

@@ -93,7 +93,7 @@ def test_a_commit_that_lacks_a_name_of_an_earlier_record_is_refused(monkeypatch:
     monkeypatch.setattr(record, "record", lambda *_: pytest.fail("the commit is being recorded"))
     monkeypatch.setattr(sys, "path", sys.path.copy())
     monkeypatch.setattr("penstock.protocol.keys.partition_of", lambda key: 0)
-    with pytest.raises(record.RefusedError, match=r"offered before:\nf43eb76: penstock.protocol.keys.partition_of"):
+    with pytest.raises(record.RefusedError, match=r"offered before:\n6604ffb: penstock.protocol.keys.partition_of"):
         record.add_release(Path(penstock.__file__).parents[1])
 
 

@@ -135,16 +135,16 @@ def test_the_programs_of_all_releases_work_today(tmp_path: Path) -> None:
 @pytest.mark.parametrize("release", PROMISED)
 def test_the_programs_are_right_about_their_releases(tmp_path: Path, release: str) -> None:
     """Client, command line and nodes are those of the release."""
-    code = unpack_code(tmp_path / "released", release)
+    code = unpack_code(release)
     plan = new_plan()
     with running(DevCluster.create(tmp_path / "cluster", plan, ("env", f"PYTHONPATH={code}", *PENSTOCKD))) as cluster:
         check([each for each in PROGRAMS if release in each.releases.split()], cluster, tmp_path, code)
     shutil.rmtree(cluster.home)
 
 
-def test_only_the_listed_defaults_differ_from_the_latest_release(tmp_path: Path) -> None:
+def test_only_the_listed_defaults_differ_from_the_latest_release() -> None:
     """The programs show what defaults do. This finds a change in one that no program uses."""
-    path = os.pathsep.join(map(str, (unpack_code(tmp_path, PROMISED[-1]), FOLDER.parents[2])))
+    path = os.pathsep.join(map(str, (unpack_code(PROMISED[-1]), FOLDER.parents[2])))
     command = [sys.executable, "-Pm", "tests.released.defaults"]
     released = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": path}))
     assert released["penstock.client.Producer.__init__(acks)"] == released["penstock produce --acks"] == "'all'"

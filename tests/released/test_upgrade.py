@@ -1,4 +1,4 @@
-"""Clusters of released versions are upgraded: node by node from 0.21 on, and with a full stop from earlier ones."""
+"""Clusters of released versions are upgraded: node by node from 0.22 on, and with a full stop from earlier ones."""
 
 import asyncio
 import contextlib
@@ -33,11 +33,9 @@ pytestmark = pytest.mark.long
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
 STOP_S = 90.0
-V0_21 = "2d4ce9af"
-V0_12, V0_20 = "ab8de40", "bfca847"
-BEFORE_0_21 = RELEASES[: RELEASES.index(V0_20) + 1]
-*EARLIER, LATEST = V0_21, *PROMISED[1:]
-"""The releases from which a cluster is upgraded node by node."""
+V0_12, V0_21 = "ab8de40", "f43eb76"
+TOO_OLD = RELEASES[: -len(PROMISED)]
+"""The releases whose nodes do not run beside today's."""
 Work = Callable[[str], Awaitable[list[str]]]
 """Sends a word to all applications, and gives their answers."""
 
@@ -123,12 +121,12 @@ async def do_a_job(cluster: DevCluster) -> None:
         assert await queue.settle(await queue.take_exactly(1)) == [OK]
 
 
-def program_of(release: str, tmp_path: Path) -> Sequence[str]:
-    return "env", f"PYTHONPATH={unpack_code(tmp_path / release, release)}", *PENSTOCKD
+def program_of(release: str) -> Sequence[str]:
+    return "env", f"PYTHONPATH={unpack_code(release)}", *PENSTOCKD
 
 
 def cluster_of(release: str, tmp_path: Path) -> DevCluster:
-    return DevCluster.create(tmp_path / "cluster", make_plan(free_ports(6), limits=CALM), program_of(release, tmp_path))
+    return DevCluster.create(tmp_path / "cluster", make_plan(free_ports(6), limits=CALM), program_of(release))
 
 
 async def stop_all_and_start(cluster: DevCluster, program: Sequence[str], node_ids: Sequence[int] = (1, 2, 3)) -> None:
@@ -148,7 +146,7 @@ async def command(cluster: DevCluster, *words: object) -> None:
 
 
 async def use_what_a_low_level_lacks(cluster: DevCluster, tmp_path: Path) -> None:
-    """Today's client needs no fallback at nodes of 0.21 or later, whatever the level of their cluster."""
+    """Today's client needs no fallback at nodes of 0.22 or later, whatever the level of their cluster."""
     await command(cluster, "cluster", "status")
     await command(cluster, "cluster", "restart-check", 1, "--dry-run")
     await command(cluster, "backup", "create", tmp_path / "backup")
@@ -158,22 +156,22 @@ async def use_what_a_low_level_lacks(cluster: DevCluster, tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("founder", "release"),
     [
-        (LATEST, LATEST),
-        pytest.param(V0_12, V0_21, marks=pytest.mark.nightly),
-        *(pytest.param(one, one, marks=pytest.mark.nightly) for one in EARLIER),
+        (V0_21, PROMISED[0]),  # its cluster is still at feature level 23
+        pytest.param(V0_12, PROMISED[0], marks=pytest.mark.nightly),
+        *(pytest.param(one, one, marks=pytest.mark.nightly) for one in PROMISED),
     ],
 )
 async def test_no_application_notices_a_rolling_upgrade_and_every_record_stays_in_its_place(
     tmp_path: Path, founder: str, release: str
 ) -> None:
-    cluster, former = cluster_of(founder, tmp_path), program_of(release, tmp_path)
+    cluster, former = cluster_of(founder, tmp_path), program_of(release)
     with running(cluster):
         if founder != release:
             await stop_all_and_start(cluster, former)
         async with AsyncExitStack() as stack:
             admin = await stack.enter_async_context(Admin(cluster.bootstrap))
             applications = {}
-            for topic, code in (("released", str(tmp_path / release)), ("today", os.environ.get("PYTHONPATH", ""))):
+            for topic, code in (("released", str(unpack_code(release))), ("today", os.environ.get("PYTHONPATH", ""))):
                 await admin.create_topic(topic, partitions=3, replication_factor=3)
                 applications[topic] = await stack.enter_async_context(application(cluster, topic, code))
 
@@ -183,7 +181,7 @@ async def test_no_application_notices_a_rolling_upgrade_and_every_record_stays_i
             await work()
             await use_what_a_low_level_lacks(cluster, tmp_path)
             described = await admin.describe_cluster()
-            assert (described.feature_level < OLDEST_LEVEL) == (founder in BEFORE_0_21)
+            assert (described.feature_level == 23) == (founder in TOO_OLD)
             first, second, last = sorted(cluster.node_ids, key=lambda node_id: node_id == described.controller)
             await upgrade(cluster, work, first)  # it asks a controller of the release to raise a low level
             await upgrade(cluster, work, second)
@@ -208,7 +206,7 @@ async def values_in(cluster: DevCluster, topic: str) -> list[list[bytes]]:
     return [[value for _, value in rows] for rows in (await read_all(cluster.bootstrap, topic)).values()]
 
 
-async def fill(cluster: DevCluster, release: str, tmp_path: Path) -> None:
+async def fill(cluster: DevCluster, release: str) -> None:
     """Let the release's own client make the topic `t`, with the record `old` in each partition."""
     script = f"""
 import asyncio
@@ -220,18 +218,18 @@ async def main():
             await (await producer.send("t", b"old", partition=partition))
 asyncio.run(main())
 """
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / release)}
+    environment = os.environ | {"PYTHONPATH": str(unpack_code(release))}
     process = await asyncio.create_subprocess_exec(sys.executable, "-P", "-c", script, env=environment)
     assert await process.wait() == 0
 
 
 @pytest.mark.parametrize(
-    "release", [BEFORE_0_21[0], *(pytest.param(one, marks=pytest.mark.nightly) for one in BEFORE_0_21[1:])]
+    "release", [TOO_OLD[0], *(pytest.param(one, marks=pytest.mark.nightly) for one in TOO_OLD[1:])]
 )
 async def test_after_a_full_stop_the_others_serve_without_a_node_that_comes_late(tmp_path: Path, release: str) -> None:
     with running(cluster_of(release, tmp_path)) as cluster:
         former = cluster.program
-        await fill(cluster, release, tmp_path)
+        await fill(cluster, release)
         await asyncio.to_thread(cluster.stop, [3], STOP_S)  # the node that stops last may be a partition's only copy
         await stop_all_and_start(cluster, PENSTOCKD, (1, 2))
         await write(cluster, "t", b"new")
@@ -254,9 +252,9 @@ async def test_after_a_full_stop_the_others_serve_without_a_node_that_comes_late
 
 @pytest.mark.nightly
 async def test_a_node_that_never_returns_after_a_full_stop_can_be_removed(tmp_path: Path) -> None:
-    release = BEFORE_0_21[0]  # its feature level knows neither changes of voters nor removals
+    release = TOO_OLD[0]  # its feature level knows neither changes of voters nor removals
     with running(cluster_of(release, tmp_path)) as cluster:
-        await fill(cluster, release, tmp_path)
+        await fill(cluster, release)
         await asyncio.to_thread(cluster.stop, [3], STOP_S)
         await stop_all_and_start(cluster, PENSTOCKD, (1, 2))
         async with Admin(cluster.bootstrap) as admin:
@@ -269,12 +267,12 @@ async def test_a_node_that_never_returns_after_a_full_stop_can_be_removed(tmp_pa
         assert await values_in(cluster, "t") == [[b"old"]] * 3
 
 
-async def test_a_single_new_node_in_a_running_cluster_of_0_20_says_what_to_do_and_can_go_back(tmp_path: Path) -> None:
-    with running(cluster_of(V0_20, tmp_path)) as cluster:
+async def test_a_single_new_node_in_a_running_cluster_of_0_21_says_what_to_do_and_can_go_back(tmp_path: Path) -> None:
+    with running(cluster_of(V0_21, tmp_path)) as cluster:
         former, level = cluster.program, await level_of(cluster)
-        await fill(cluster, V0_20, tmp_path)
+        await fill(cluster, V0_21)
         await asyncio.to_thread(cluster.stop, [3], STOP_S)
-        with pytest.raises(DevClusterError, match=r"nodes \[1, 2\] have a version before 0\.21.* stop all nodes"):
+        with pytest.raises(DevClusterError, match=r"nodes \[1, 2\] have a version before 0\.22.* stop all nodes"):
             await start(cluster, 3, PENSTOCKD)
         await start(cluster, 3, former)
         await healthy(cluster)

@@ -160,22 +160,11 @@ async def a_retried_job_whose_letter_is_deleted_too_has_vanished(s):
         await s.call(pb.RetryJobsRequest(queue="q"))
         dead = s.topic(DEAD)
         trim = topic_service_pb2.TrimPartitionsRequest(partitions=[{"topic_id": dead.topic_id, "before_offset": 1}])
-        with mock.patch.object(NeededLetters, "_queues_of", return_value=[]):  # as a leader before 0.22 trims
+        with mock.patch.object(NeededLetters, "_queues_of", return_value=[]):  # the trim asks no queue
             await s.caller.call(trim, 5.0, dead.partitions[0].leader)
     assert await s.finish("q", 1) == [4]
     counts = (await s.call(pb.DescribeQueueRequest(queue="q"))).summary.counts
     assert (counts.open, counts.vanished) == (0, 1)
-
-
-async def letters_keep_their_records_while_an_older_node_may_come(s):
-    await _give_up(s, [4])
-    level = s.image.feature_level + 1  # No node supports it.
-    with mock.patch.object(holds, "LETTER_LEVEL", level):
-        await s.alter(**AT_ONCE)
-        await s.stays_at(0, "a node before 0.22 would need")
-        await s.call(pb.RetryJobsRequest(queue="q"))
-        await s.finish("q", 1)
-        await s.stays_at(6)
 
 
 async def a_queue_that_cannot_write_names_the_offset_for_a_trim(s):
@@ -327,7 +316,6 @@ SCRIPTS = [
     letters_stay_until_their_jobs_are_finished,
     a_letter_that_leaves_costs_only_its_range,
     a_retried_job_whose_letter_is_deleted_too_has_vanished,
-    letters_keep_their_records_while_an_older_node_may_come,
     a_queue_that_cannot_write_names_the_offset_for_a_trim,
     a_new_queue_crosses_a_trim,
     a_first_worker_crosses_a_trim,
@@ -355,10 +343,6 @@ MUTANTS = {
     "an open job needs no letter": (
         letters_stay_until_their_jobs_are_finished,
         (holds, "_holds", "in queue.context.by_letter", "in ()"),
-    ),
-    "older nodes are forgotten": (
-        letters_keep_their_records_while_an_older_node_may_come,
-        (holds, "find_holds", "found.holds and", "False and"),
     ),
     "a trim passes a read": (
         a_first_worker_crosses_a_trim,

@@ -11,7 +11,7 @@ from penstock.node.coordinators.queue.queue import IDLE_MS
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.queues import changes, router
 from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.command import KEY_INDEX_LEVEL, OLDEST_LEVEL, QUEUE_ORDER_LEVEL
+from penstock.raft.metadata.command import OLDEST_LEVEL, QUEUE_ORDER_LEVEL
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1 import topic_service_pb2
 from tests.simulation.finishing import TOPIC, failure_of
@@ -71,23 +71,11 @@ def test_a_retry_below_the_offsets_of_its_dry_run_can_be_repeated():
     assert failure_of(script) is None
 
 
-def test_a_pause_is_refused_while_a_node_is_too_old():
-    async def script(s):
-        await s.create()
-        await s.queue("q")
-        with mock.patch.object(changes, "KEY_INDEX_LEVEL", s.image.feature_level + 1):  # no node supports it
-            with pytest.raises(PenstockError, match=r"needs feature level \d+, which nodes .* upgrade them first"):
-                await s.call(pb.PauseQueueRequest(queue="q"))
-            assert not (await s.call(pb.ResumeQueueRequest(queue="q"))).was_paused
-
-    assert failure_of(script) is None
-
-
 @pytest.mark.parametrize(
     ("request_", "level"),
     [
         (pb.AlterQueueRequest(queue="q", settings={"max_deliveries": 7}), OLDEST_LEVEL),
-        (pb.PauseQueueRequest(queue="q"), KEY_INDEX_LEVEL),
+        (pb.PauseQueueRequest(queue="q"), OLDEST_LEVEL),
         (pb.AlterQueueRequest(queue="q", settings={"ordered": True}), QUEUE_ORDER_LEVEL),
         (pb.AlterQueueRequest(queue="q", settings={"max_deliveries": 5}), QUEUE_ORDER_LEVEL),
     ],

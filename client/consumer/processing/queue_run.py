@@ -9,8 +9,8 @@ first failure that stops it, or when it is cancelled. Then no more handlers are 
 
 Invariants:
 
-- A delivery is an attempt if its handler has failed or has taken too long, whatever happens to the run. The exceptions
-  are a handler that exits (see `_stop_at`), and a job that a node of 0.21 would drop (see `_would_be_dropped`).
+- A delivery is an attempt if its handler has failed or has taken too long, whatever happens to the run. The exception
+  is a handler that exits (see `_stop_at`).
 - A job keeps its lease while its handler runs and until what that has sent is stored, unless it is given up or the
   handler is left behind at the end.
 - No job runs twice at a time in this process.
@@ -61,14 +61,11 @@ from penstock.protocol.errors import PenstockError
 TURN_MS = 2
 """How long handlers that never wait may keep the event loop. It is short, as each RPC needs several turns."""
 TOO_LONG = "its handler took longer than job_timeout_ms"
-NOT_GIVEN_UP = "not given up, because a node of 0.21 would drop it"
 STOP_TIMEOUT_MS = 25_000
 """The default of `stop_timeout_ms`. Kubernetes kills a program 30 s after SIGTERM."""
 HUNG_TIMEOUTS = 3
 """A handler that cannot be cancelled counts as hung after this many times `job_timeout_ms`. A slow one has ended by
 then."""
-KEPT_MS = 300_000
-"""The delay of a failed job that a node of 0.21 would drop."""
 LOOK_S = 0.1
 """How often running handlers are checked for their timeout."""
 _in_handlers: dict[tuple[object, ...], object] = {}
@@ -290,8 +287,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         job, now_ms = attempt.record, self._reader.now_ms()
         if not attempt.lateness:
             self._reader.settle(job.lease, UNTOUCHED, now_ms, least_delay_ms)
-        elif self._would_be_dropped(job.lease):
-            self._reader.settle(job.lease, UNTOUCHED, now_ms, KEPT_MS)
         else:
             delay_ms = max(least_delay_ms, delay_after(self._policy, job.lease.attempts, self._rng.random()))
             if self._is_last(job.lease) and not (job.lease.is_settled or job.lease.is_lost):
@@ -341,7 +336,7 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         lease, now_ms, reason = job.lease, self._reader.now_ms(), reason_of(failure)
         must_log = self._error is not None or not lease.is_settled  # else the error of process() reports it
         outcome, is_given_up, is_held = "put back", False, not (lease.is_settled or lease.is_lost)
-        if not isinstance(failure.error, SystemExit) or lease.is_only or self._would_be_dropped(lease):
+        if not isinstance(failure.error, SystemExit) or lease.is_only:
             delay_ms = delay_after(for_queue(None), lease.attempts, self._rng.random()) if lease.attempts > 1 else 0
             outcome, is_given_up = self._settle_failed(lease, delay_ms, reason)
         elif lease.is_at_limit and self._reader.separation.runs_alone(lease):
@@ -356,9 +351,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _settle_failed(self, lease: Lease, delay_ms: int, reason: str) -> tuple[str, bool]:
         """Put a failed job back, or give it up. Return the outcome for the log, and whether it is given up."""
         now_ms = self._reader.now_ms()
-        if self._would_be_dropped(lease):
-            self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
-            return f"put back for {KEPT_MS / 1000:g} s, and {NOT_GIVEN_UP}", False
         if not self._is_last(lease):
             self._reader.settle(lease, AGAIN, now_ms, delay_ms, reason)
             return f"put back for {delay_ms / 1000:g} s" if delay_ms else "put back", False
@@ -375,16 +367,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
     def _holds_key(self, lease: Lease) -> bool:
         """Return whether neither the queue nor the program has asked for this job to be given up (rule 51)."""
         return lease.holds_key and not names_attempts(self._policy)
-
-    def _would_be_dropped(self, lease: Lease) -> bool:
-        """Return whether a failure must not count, because a node of 0.21 would drop the job in the end.
-
-        If the policy names no end, the last delivery is not used at all: a lease that runs out in it loses the job.
-        """
-        if self._reader.has_dead_letter_topic:
-            return False
-        spare = isinstance(end_of(self._policy), DefaultEnd)
-        return self._is_last(lease) or 0 < self._reader.max_deliveries <= lease.attempts + spare
 
     # -- time limits
 
@@ -405,17 +387,13 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
 
     def _on_overdue(self, lease: Lease, attempt: _JobAttempt) -> None:
         attempt.lateness, limit_s = _Lateness.OVERDUE, self._timeout_ms(lease) / 1000
-        is_kept = not self._reader.has_dead_letter_topic
         if attempt.thread is None and self._config.cancel_lost:
             self._count_lost(attempt)
             attempt.interrupt(Cause.TIMEOUT)
-            is_given_up = self._is_last(lease) and not is_kept
-            outcome = "it is cancelled, and the job is " + ("given up" if is_given_up else "put back")
+            outcome = "it is cancelled, and the job is " + ("given up" if self._is_last(lease) else "put back")
         else:
             given_up = f"the job is given up if it takes {HUNG_TIMEOUTS * limit_s:g} s"
-            outcome = (
-                f"it cannot be cancelled, and {'keeps its job' if is_kept or self._holds_key(lease) else given_up}"
-            )
+            outcome = f"it cannot be cancelled, and {'keeps its job' if self._holds_key(lease) else given_up}"
         _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, outcome)
 
     def _on_hung(self, lease: Lease, attempt: _JobAttempt) -> None:
@@ -429,9 +407,6 @@ class JobProcessingLoop(HandlerRun[_JobAttempt]):
         is_error = False
         if lease.is_settled or lease.is_lost:
             outcome = "after it was settled or lost"
-        elif not self._reader.has_dead_letter_topic:
-            lease.extend_until_ms = NEVER_MS
-            outcome = f"still leased, and {NOT_GIVEN_UP}"
         elif self._holds_key(lease):  # the thread could still write after the next job of its key
             lease.extend_until_ms = NEVER_MS
             outcome, is_error = (

@@ -144,8 +144,6 @@ class QueueReader:
         self.turn: Callable[[], Awaitable[None]] = one_turn
         """Yields to the event loop between polls."""
         self.wording = Wording()
-        self.has_dead_letter_topic = False
-        """According to the last Take. It is False only while a node of 0.21 may drop the jobs that are given up."""
         self.max_deliveries = 1
         self.by_hand: deque[tuple[list[Job], Action, int, str, SentFor | None]] = deque()
         """The application's settlements that wait for the event loop. Any thread appends, and they come first."""
@@ -813,20 +811,16 @@ class QueueReader:
         owner, sent_ms, wait_ms = self._owner, self.now_ms(), 0 if sent else request.wait.ToMilliseconds()
         response = await self._coordinator.take(request, self._timeout(TAKE_TIMEOUT_MS) + wait_ms)
         with self.lock:
-            self._on_taken(request, response, sent, owner, sent_ms)
+            self._on_taken(response, sent, owner, sent_ms)
 
-    def _on_taken(
-        self, request: pb.TakeRequest, response: pb.TakeResponse, sent: Sequence[Settlement], owner: str, sent_ms: int
-    ) -> None:
+    def _on_taken(self, response: pb.TakeResponse, sent: Sequence[Settlement], owner: str, sent_ms: int) -> None:
         self._on_results(sent, response.results, sent_ms)
         self._lease_ms = response.lease.ToMilliseconds()
-        self.max_deliveries, self.has_dead_letter_topic = response.max_deliveries, response.has_dead_letter_topic
+        self.max_deliveries = response.max_deliveries
         self.core.takes_ahead = response.max_deliveries != 1
         if owner == self._owner:  # else the cluster was replaced during the call
             jobs = jobs_of(self.config.queue, response, sent_ms, owner)
-            # A coordinator of 0.21 says `suspect` to a batch too, and gives up each last delivery that is lost.
-            is_suspect = response.suspect and not (request.batch and jobs and not jobs[0].lease.is_at_limit)
-            self.separation.on_answer(self.core, jobs, response.ByteSize(), self.now_ms(), is_suspect=is_suspect)
+            self.separation.on_answer(self.core, jobs, response.ByteSize(), self.now_ms(), is_suspect=response.suspect)
             self._queue_id = self._queue_id or response.queue_id
         if not (sent or response.suspect):  # a Take with settlements does not wait for jobs, so it may have missed some
             self._answer_polls()

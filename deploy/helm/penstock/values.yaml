@@ -3,7 +3,7 @@
 # The image, built with deploy/docker/Dockerfile.
 image:
   repository: penstock
-  # Default: the chart's appVersion. Another image must be at least 0.21.0.
+  # Default: the chart's appVersion. Another image must be at least 0.22.0.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []

@@ -4,7 +4,7 @@ A node serves only from that level on, so no other code asks whether the cluster
 metadata state machine raises the level only when every registered node supports it. After an upgrade with a full stop,
 a node that is still down has the registration of its former version. That version can never register again, so the
 controller renews the registration for it, and fences it. This keeps its places in ISRs and ELRs (rule 27), and needs no
-command that a node of 0.21 would apply differently.
+command that a node of 0.22 would apply differently.
 """
 
 from collections.abc import Collection

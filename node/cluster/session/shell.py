@@ -323,7 +323,7 @@ class BrokerLifecycleManager:
         return image.feature_level < OLDEST_LEVEL and node_epoch is not None and image.version >= node_epoch
 
     async def _raise_level(self) -> None:
-        """Ask until the level is raised, which a controller of 0.21 does only on request."""
+        """Ask until the level is raised, which a controller of 0.22 does only on request from level 23 on."""
         while self._is_level_too_low():
             try:
                 await self._controller.require_level(OLDEST_LEVEL, self._core.change_timeout_ms / 1000)

@@ -66,8 +66,6 @@ class QueueCoordinatorDependencies:
     """Writes dead letters to their topic. It is told whether they free records (`LetterBatch.frees_records`)."""
     create_letter_topic: Callable[[str], Awaitable[object]]
     """Creates a default dead-letter topic of this name. Returns when this node knows it, also if it existed."""
-    raise_level: Callable[[int], Awaitable[object]]
-    """Raises the cluster's feature level to this one."""
     cache_bytes: int
     """The limit on records that are kept in memory for delivery, for all coordinators of the node together."""
     open_jobs: int

@@ -5,20 +5,15 @@ those whose jobs are open again. The latter are kept from trims and retention to
 Loop thread only. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
-import contextlib
 from collections.abc import Callable
 from functools import partial
 
 from penstock.internal.v1.queues_pb2 import QueueHolds, RecordHold
 from penstock.node.coordinators.queue.administration import queue_info
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
-from penstock.node.coordinators.queue.letter_scans import bounds_of
-from penstock.node.coordinators.queue.messages import TopicPartition
 from penstock.node.coordinators.queue.operations import letter_partitions, move_retry_position
 from penstock.node.coordinators.queue.partition import NO_EPOCH
 from penstock.node.coordinators.queue.queue import Queue
-from penstock.protocol.errors import PenstockError
-from penstock.raft.metadata.command import LETTER_LEVEL
 
 
 async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> QueueHolds:
@@ -27,11 +22,7 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, _: float) -> Que
         return await _ask(at, request, partial(_before_deletion, request))
     if not request.topic_ids:
         return await _ties_to_letters(at, at.core.view(queue_info(at, request.queue)))
-    found, needed = await _ask(at, request, partial(_holds, request))
-    if found.holds and not await _may_go(at, needed):
-        for hold in found.holds:
-            hold.offset, hold.cause = 0, "has dead letters, whose records a node before 0.22 would need for a retry"
-    return found
+    return await _ask(at, request, partial(_holds, request))
 
 
 async def _ask[Answer](at: QueueCoordinator, request: QueueHolds, question: Callable[[Queue], Answer]) -> Answer:
@@ -39,8 +30,8 @@ async def _ask[Answer](at: QueueCoordinator, request: QueueHolds, question: Call
     return await at.operate(info, question) if request.committed else question(at.core.view(info))
 
 
-def _holds(request: QueueHolds, queue: Queue) -> tuple[QueueHolds, dict[TopicPartition, int]]:
-    """Return the holds, and from where on the queue needs each partition of its dead-letter topics."""
+def _holds(request: QueueHolds, queue: Queue) -> QueueHolds:
+    """Return the holds in those of the queue's topics and dead-letter topics that the request names."""
     response, topic_ids = QueueHolds(queue=request.queue), set(request.topic_ids)
     for one in (partition for topic_id in request.topic_ids for partition in queue.partitions.get(topic_id, ())):
         hold = response.holds.add(
@@ -55,7 +46,7 @@ def _holds(request: QueueHolds, queue: Queue) -> tuple[QueueHolds, dict[TopicPar
         if topic_id in topic_ids:
             cause = "may still retry the dead letter there"
             response.holds.add(topic_id=topic_id, partition=index, offset=offset, last_epoch=NO_EPOCH, cause=cause)
-    return response, needed
+    return response
 
 
 def _before_deletion(request: QueueHolds, queue: Queue) -> QueueHolds:
@@ -84,18 +75,3 @@ def _jobs_in_letters(queue: Queue) -> int:
         for letter, entry in queue.context.by_letter.items()
         if entry.letter_batch is None and letter.topic_id in topics
     )
-
-
-async def _may_go(at: QueueCoordinator, needed: dict[TopicPartition, int]) -> bool:
-    """Whether every node can retry the queue's dead letters without their records. Only letters raise the level."""
-    dependencies = at.dependencies
-    if dependencies.image().feature_level >= LETTER_LEVEL:
-        return True
-    with contextlib.suppress(PenstockError):
-        for dlq, offset in needed.items():
-            bounds = await bounds_of(dependencies.reader, dlq)
-            if max(offset, bounds.log_start_offset) < bounds.high_watermark:
-                await dependencies.raise_level(LETTER_LEVEL)
-                break
-        return True
-    return False

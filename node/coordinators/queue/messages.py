@@ -174,7 +174,6 @@ def encode_response(response: WorkerResponse) -> bytes:
     """Return a serialized WorkerAnswer."""
     results, jobs, lease, lease_ms, waited_ms, is_suspect, _, is_paused = response
     answer = pb.WorkerAnswer(results=results, lease=lease, lease_ms=lease_ms, waited_ms=waited_ms, suspect=is_suspect)
-    answer.can_watch = True  # nodes of 0.21 pass it on to their clients
     answer.paused = is_paused
     for topic_id, partition, offset, deliveries, timestamp_ms, key, value, headers, leader_epoch, size, lost in jobs:
         job = answer.jobs.add(

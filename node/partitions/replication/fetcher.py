@@ -288,7 +288,6 @@ class ReplicaFetcher:
             node_id=self._dependencies.node_id,
             leader_node_id=self.leader,
             stream_number=self._stream_number,
-            serves_consumers=True,  # leaders of 0.21 ask for it
         )
         window = self._dependencies.credit_bytes
         request = pb.ReplicateRequest(

@@ -26,7 +26,7 @@ from penstock.protocol.limits import DEFAULT_MAX_DELIVERIES
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
 from penstock.protocol.wording import counted
-from penstock.raft.metadata.command import KEY_INDEX_LEVEL, QUEUE_ORDER_LEVEL, all_support, check_level, level_of
+from penstock.raft.metadata.command import QUEUE_ORDER_LEVEL, all_support, check_level, level_of
 from penstock.raft.metadata.prefix_usage import queue_growth_problem
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings, settings_problem, settings_record
 from penstock.raft.metadata.view import MetadataCache
@@ -206,7 +206,6 @@ class QueueChanges:
     async def pause(self, request: v1.PauseQueueRequest, timeout_s: float) -> v1.PauseQueueResponse:
         """Pause a queue, and return when no coordinator can lease a job any more (rule 132)."""
         deadline_s, name = loop_s() + timeout_s, request.queue
-        check_level(self._view.image, KEY_INDEX_LEVEL)  # an older controller would commit what it does not know
         was_paused, version = await self._switch(request, partial(_paused, is_copy=request.is_copy), deadline_s)
         try:
             response = await self._confirm(name, version, deadline_s)

@@ -90,16 +90,16 @@ def _partition_fields(topic: str, partition: int) -> bytes:
 
 @lru_cache(ENCODINGS_KEPT)
 def _other_fields(
-    queue_id: int, lease_ms: int, waited_ms: int, is_suspect: bool, state: tuple[int, bool, bool, bool]
+    queue_id: int, lease_ms: int, waited_ms: int, is_suspect: bool, state: tuple[int, bool, bool]
 ) -> bytes:
     """Encode all of a TakeResponse but its jobs and results."""
-    max_deliveries, has_dead_letter_topic, holds_keys, is_paused = state
+    max_deliveries, holds_keys, is_paused = state
     message = pb.TakeResponse(
         suspect=is_suspect,
         can_watch=True,
         queue_id=queue_id,
         max_deliveries=max_deliveries,
-        has_dead_letter_topic=has_dead_letter_topic,
+        has_dead_letter_topic=True,
         paused=is_paused,
         holds_keys=holds_keys,
     )
@@ -108,14 +108,13 @@ def _other_fields(
     return message.SerializeToString()
 
 
-def take_response(  # noqa: PLR0913  the fields of the response
+def take_response(
     queue_id: int,
     response: WorkerResponse,
     names: Mapping[bytes, str],
     *,
     as_text: bool,
     max_deliveries: int = 0,
-    has_dead_letters: bool = False,
     holds_keys: bool = False,
 ) -> bytes:
     """Return a serialized TakeResponse. Jobs are encoded by hand, as the records of Subscribe are, and as fast."""
@@ -146,6 +145,6 @@ def take_response(  # noqa: PLR0913  the fields of the response
         parts += (_JOBS[len(body) + len(end)], body, end)
     if response.results:
         parts += (_RESULTS[len(response.results)], bytes(response.results))
-    state = max_deliveries, has_dead_letters, holds_keys, response.is_paused
+    state = max_deliveries, holds_keys, response.is_paused
     parts.append(_other_fields(queue_id, response.lease_ms, response.waited_ms, response.is_suspect, state))
     return b"".join(parts)

@@ -5,7 +5,7 @@ The commit is part of the version string, so that nodes of every version store i
 
 from typing import NamedTuple, Self
 
-OLDEST_VERSION = "0.21"
+OLDEST_VERSION = "0.22"
 """The oldest version whose nodes run beside this one."""
 FULL_STOP = "to upgrade, stop all nodes, and then start each with the new version (docs/operations/upgrades.md)"
 
@@ -24,7 +24,7 @@ class NodeVersion(NamedTuple):
         return cls(version, commit)
 
     def is_before(self, release: str) -> bool:
-        """Return whether this version is older than a release such as "0.21"."""
+        """Return whether this version is older than a release such as "0.22"."""
         return _numbers(self.version) < _numbers(release)
 
     def registered(self) -> str:

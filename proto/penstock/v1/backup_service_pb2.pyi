@@ -55,7 +55,7 @@ class ReadMetadataResponse(_message.Message):
     because the cluster was created by a version before 0.19.
     """
     supports_prefix_quotas: _builtins.bool
-    """always true; clients of 0.21 ask for it"""
+    """always true"""
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Opaque entries, which later versions can read too. RestoreMetadata needs them in this order."""

@@ -425,9 +425,7 @@ Global___EarliestOffset: _TypeAlias = EarliestOffset  # noqa: Y015
 
 @_typing.final
 class LatestOffset(_message.Message):
-    """Markers and the records of aborted transactions take offsets, and are hidden from readers of committed records. Nodes
-    before version 0.22 ignore both fields.
-    """
+    """Markers and the records of aborted transactions take offsets, and are hidden from readers of committed records."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -528,7 +526,7 @@ class FoundOffset(_message.Message):
     reader may have a value and miss its tombstone.
     """
     last_stable_offset: _builtins.int
-    """For the latest offset, whatever the isolation. Absent for nodes before version 0.22."""
+    """For the latest offset, whatever the isolation."""
     records_end: _builtins.int
     """The offset after the last record that readers of committed records get now. From here to the last stable offset, all
     offsets are hidden.
@@ -629,7 +627,7 @@ class SubscribeRequest(_message.Message):
     behind an open transaction to the next stream. Without a group, it ends with OK only if no record is missing.
     """
     isolation: _common_pb2.Isolation.ValueType
-    """absent: READ_COMMITTED, but READ_UNCOMMITTED on nodes before version 0.22"""
+    """absent: READ_COMMITTED"""
     text: _builtins.bool
     """Send keys and values that are UTF-8 as text, which is easier to read in JSON."""
     max_records: _builtins.int

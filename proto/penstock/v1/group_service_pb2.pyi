@@ -1277,7 +1277,7 @@ class GroupPartition(_message.Message):
     held_back: _builtins.int
     """The part of the lag from the first record of an open transaction on. Readers of committed records wait for it."""
     records_end: _builtins.int
-    """as in FoundOffset. Absent for nodes before version 0.22"""
+    """as in FoundOffset"""
     @_builtins.property
     def committed(self) -> Global___CommittedOffset:
         """absent: none"""

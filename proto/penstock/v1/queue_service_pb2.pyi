@@ -252,9 +252,9 @@ class TakeResponse(_message.Message):
     max_deliveries: _builtins.int
     """the queue's setting; see Job.lost_deliveries"""
     has_dead_letter_topic: _builtins.bool
-    """false: a job that is given up may be dropped, since a node is older than 0.22"""
+    """always true"""
     can_watch: _builtins.bool
-    """always true; clients of 0.21 ask for it"""
+    """always true"""
     paused: _builtins.bool
     """The queue gives no jobs until it is resumed, although it may have some. Put back those that you have not begun."""
     holds_keys: _builtins.bool

@@ -8,16 +8,14 @@ import pytest
 
 from penstock.client import Admin, HandlerError, QueueOffset, Retry, Skip, Stop
 from penstock.client.consumer.processing import policies, queue_run
-from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
 from tests.cluster.queues.operating_queues import FEW_PARTITIONS
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_bad_jobs import open_jobs, threads  # noqa: F401 - a fixture
-from tests.cluster.queues.test_queue_workers import numbers, poll_exactly, process_until, worker
+from tests.cluster.queues.test_queue_workers import numbers, process_until, worker
 from tests.nodes import formatted, running
-from tests.released.released_code import unpack_code
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -147,32 +145,6 @@ async def test_a_job_that_exits_in_its_only_delivery_is_a_dead_letter(node, poli
             async with worker(queue) as consumer:
                 await consumer.process(lambda _: sys.exit(1), on_failure=policy)
         await queue.until(given_up=1, open=0)
-
-
-async def test_a_node_of_0_21_drops_no_job_of_process_and_keeps_last_deliveries_apart(tmp_path, threads):  # noqa: F811
-    command = ("env", f"PYTHONPATH={unpack_code(tmp_path / 'released', 'f43eb76')}", *PENSTOCKD)
-    plan = make_plan(free_ports(2), limits=CALM | FEW_PARTITIONS)
-    with running(DevCluster.create(tmp_path / "node", plan, command)) as old:
-        async with raw_queue(old, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
-            await queue.send(b"raises")
-            assert (await process_until(queue, consumer, fail, {"delayed": 1})).retried == 1
-            await queue.send(b"times out")
-            await process_until(queue, consumer, lambda _: asyncio.Event().wait(), {"delayed": 2}, job_timeout_ms=100)
-            await queue.send(b"exits", b"hangs")
-            with pytest.raises(HandlerError, match="SystemExit"):
-                await consumer.process(lambda _: sys.exit(1), concurrency=1)
-            with pytest.raises(HandlerError, match="1 of 1 handlers hang"):
-                await consumer.process(threads, concurrency=1, job_timeout_ms=100)
-            await queue.until(delayed=4, given_up=0)
-        async with raw_queue(old, max_deliveries=2) as queue:
-            await queue.send(*numbers(4))
-            async with worker(queue) as consumer:
-                await poll_exactly(consumer, 4)
-            async with worker(queue) as consumer:
-                await poll_exactly(consumer, 1)
-                assert await consumer.poll(4, 0) == []
-            async with worker(queue) as consumer:
-                await process_until(queue, consumer, id, {"done": 3, "given_up": 1})
 
 
 # ---- Waits

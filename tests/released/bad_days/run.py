@@ -22,7 +22,7 @@ from tests.released.test_programs import new_plan
 from tests.waiting import wait_until
 
 TODAY, REDIS = "today", "redis"
-READ_UNCOMMITTED = {"3a1e8e4", "bfca847", "f43eb76"}
+READ_UNCOMMITTED = {"3a1e8e4", "bfca847"}
 """The consumers of these releases get aborted records by default, so their stories have no transactions."""
 AT_ONCE = 10
 """The stories mostly wait. More would overload a busy machine at their start."""
@@ -56,7 +56,7 @@ def play(
     if code in {TODAY, REDIS}:
         cluster = formatted(folder / "cluster", plan)
     else:
-        environment["PYTHONPATH"] = path = str(unpack_code(folder / "released", code))
+        environment["PYTHONPATH"] = path = str(unpack_code(code))
         cluster = DevCluster.create(folder / "cluster", plan, ("env", f"PYTHONPATH={path}", *PENSTOCKD))
     environment["PENSTOCK_BOOTSTRAP"] = bootstrap = ",".join(node.client for node in plan.nodes)
 

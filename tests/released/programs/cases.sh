@@ -19,11 +19,6 @@ eventually() {
     done
 }
 
-# is_since VERSION: the command has this version or a later one. The changelog has a step for each case that asks.
-is_since() {
-    printf '%s\n' "$1" "$(penstock --version | cut -d ' ' -f 2)" | sort -C -t . -k 1,1n -k 2,2n -s
-}
-
 # printed TEXT: the last command has printed exactly this.
 printed() {
     [ "$(cat out)" = "$1" ] || { cat out; echo "FAILED: the output is not: $1"; exit 1; }

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Celery with a URL alone: priorities, revocations, dead letters, tasks from other languages, and limits of time."""
 
 import asyncio

@@ -1,10 +1,10 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Defaults and exceptions of producers, consumers, groups and administration."""
 
 import asyncio
 import os
 
-from cases import BOOTSTRAP, PATIENCE_S, deliver, eventually, has, is_since, new_topic, raises, run, take
+from cases import BOOTSTRAP, PATIENCE_S, deliver, eventually, has, new_topic, raises, run, take
 
 from penstock.client import (
     Admin,
@@ -139,10 +139,9 @@ async def case_assign_begins_at_the_end(name):
     await new_topic(name, b"old")
     async with Consumer(BOOTSTRAP) as consumer:
         await consumer.assign([TopicPartition(name, 0)])
-        if is_since(0, 22):
-            with raises(InvalidRequestError):
-                await consumer.poll()
-            await consumer.assign([TopicPartition(name, 0)], start="latest")
+        with raises(InvalidRequestError):
+            await consumer.poll()
+        await consumer.assign([TopicPartition(name, 0)], start="latest")
         assert consumer.position(TopicPartition(name, 0)) == 1
 
 

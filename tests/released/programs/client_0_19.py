@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Defaults and exceptions of request ids, tables, trimming and restores, and of jobs without a dead-letter topic."""
 
 import asyncio

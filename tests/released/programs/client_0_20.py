@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Defaults and exceptions of plans, deleted offsets, forks, the backup service, and the transport for Celery."""
 
 import asyncio
@@ -10,7 +10,7 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cases import BOOTSTRAP, PATIENCE_S, eventually, has, is_since, new_topic, raises, run, take
+from cases import BOOTSTRAP, PATIENCE_S, eventually, has, new_topic, raises, run, take
 
 from penstock.client import Admin, Consumer, GroupNotEmptyError, Producer, TopicPartition
 from penstock.protocol.reasons import Reason
@@ -158,8 +158,7 @@ async def case_celery_creates_its_topics_and_its_queue(name):
     async with Admin(BOOTSTRAP) as admin:
         settings = (await admin.describe_queue(f"{name}.celery")).summary.settings
         has(settings, lease_ms=30_000, max_deliveries=5, dead_letter_topic=f"{name}.dead.celery")
-        retention_ms = None if is_since(0, 22) else 7 * 24 * 3_600_000
-        has((await admin.describe_topic(f"{name}.dead.celery")).config, retention_ms=retention_ms)
+        has((await admin.describe_topic(f"{name}.dead.celery")).config, retention_ms=None)
 
 
 async def case_celery_refuses_the_prefix_of_redis(name):

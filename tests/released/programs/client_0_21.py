@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Defaults and exceptions of the quotas of prefixes, of forks with gRPC, and of backups that are chosen by time."""
 
 import asyncio
@@ -6,12 +6,12 @@ import json
 import os
 import sys
 import time
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from datetime import datetime
 from subprocess import PIPE
 
 import grpc
-from cases import BOOTSTRAP, PATIENCE_S, deliver, eventually, has, is_since, new_topic, raises, run, take
+from cases import BOOTSTRAP, PATIENCE_S, deliver, eventually, has, new_topic, raises, run, take
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -197,7 +197,7 @@ async def case_the_end_of_a_producers_block(name):
     async with Producer(BOOTSTRAP) as producer:
         kept = await producer.send(f"{name}-none", b"lost")
     assert isinstance(kept.exception(), PenstockError)
-    with raises(PenstockError) if is_since(0, 22) else nullcontext():
+    with raises(PenstockError):
         async with Producer(BOOTSTRAP) as producer:
             await producer.send(f"{name}-none", b"lost")
     with raises(KeyError):
@@ -205,7 +205,7 @@ async def case_the_end_of_a_producers_block(name):
             await producer.send_and_wait(name, b"first")
             pending = await producer.send(name, b"before the exception")
             raise KeyError(name)
-    assert (pending.exception() is None) == is_since(0, 22)
+    assert pending.exception() is None
 
 
 run(globals())

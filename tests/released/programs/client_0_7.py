@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Defaults and exceptions of transactions and schemas, and of a consumer without a group."""
 
 import asyncio
@@ -67,7 +67,7 @@ async def case_an_exception_aborts_and_readers_see_aborted_records(name):
             await transaction.send(name, b"committed")
         with raises(InvalidRequestError):
             await producer.send(name, b"outside")
-    assert await values(name, 1) == [b"committed" if is_since(0, 22) else b"aborted"]
+    assert await values(name, 1) == [b"committed"]
     assert await values(name, 1, isolation="read_uncommitted") == [b"aborted"]
     assert await values(name, 1, isolation="read_committed") == [b"committed"]
 

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # Exit codes, defaults and output of the commands for topics, records and groups.
 . "$(dirname "$0")/cases.sh"
 topic=orders-$$
@@ -15,7 +15,7 @@ exits 2 penstock topic create "$topic" --colour red
 printf 'a\tb\nc\n' | exits 0 penstock produce "$topic"
 echo lost | exits 1 penstock produce "$topic-none"
 exits 0 penstock consume "$topic" --exit-at-end
-if is_since 0.22; then printed "$(printf 'a\tb\nc')"; else printed ''; fi
+printed "$(printf 'a\tb\nc')"
 exits 0 penstock consume "$topic" --group "$topic" --from-beginning --max-records 1
 printed "$(printf 'a\tb')"
 exits 0 penstock consume "$topic" --group "$topic" --from-beginning --max-records 1

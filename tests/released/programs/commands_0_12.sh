@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # Exit codes of the commands for queues and mirrors.
 . "$(dirname "$0")/cases.sh"
 topic=sample

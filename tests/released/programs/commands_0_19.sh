@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # Exit codes and output of the commands that encode, declare columns, name losses, and format a node.
 . "$(dirname "$0")/cases.sh"
 topic=typed-$$
@@ -8,12 +8,8 @@ echo '{"type": "record", "name": "Item", "fields": [{"name": "price", "type": "s
 exits 0 penstock topic create "$topic"
 exits 0 penstock schema register item.avsc --subject "$topic-value"
 printf '{"price": "96.00"}\n{"colour": "red"}\n' | exits 1 penstock produce "$topic" --encode
-if is_since 0.22; then
-    echo plain | exits 1 penstock produce "$topic"
-    echo plain | exits 0 penstock produce "$topic" --no-encode
-else
-    echo plain | exits 0 penstock produce "$topic"
-fi
+echo plain | exits 1 penstock produce "$topic"
+echo plain | exits 0 penstock produce "$topic" --no-encode
 exits 0 penstock consume "$topic" --group "$topic" --from-beginning --max-records 1 --decode
 shows '^\{"price": ?"96.00"\}$'
 

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # Exit codes and output of the commands that encode CSV, delete offsets, and choose or keep backups by time.
 . "$(dirname "$0")/cases.sh"
 topic=cells-$$

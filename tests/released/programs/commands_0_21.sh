@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # Exit codes and output of the commands for quotas of prefixes, priorities, sizes, and times and numbers in CSV.
 . "$(dirname "$0")/cases.sh"
 topic=team-$$.cells

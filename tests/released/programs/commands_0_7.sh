@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # Exit codes of the commands for schemas and backups.
 . "$(dirname "$0")/cases.sh"
 topic=ledger

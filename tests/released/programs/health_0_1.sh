@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # cluster: alone
 # The check of health passes when all replicas are in sync.
 . "$(dirname "$0")/cases.sh"

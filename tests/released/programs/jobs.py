@@ -29,7 +29,7 @@ async def fail(job):
 
 
 async def give_up(name):
-    """Make a dead letter of the queue's one job. Releases before 0.22 count none."""
+    """Make a dead letter of the queue's one job."""
 
     async def dead():
         return (await summary(name)).counts.dead

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """A program of Kafka gives all its topics a setting that had no effect, also the compacted ones."""
 
 import os

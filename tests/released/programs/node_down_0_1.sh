@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # cluster: without node 3
 # The check of health fails while replicas are missing.
 . "$(dirname "$0")/cases.sh"

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # cluster: without node 3
 # The cluster cannot spare a second node.
 . "$(dirname "$0")/cases.sh"

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Defaults and exceptions of queues."""
 
 import asyncio

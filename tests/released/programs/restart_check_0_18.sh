@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # cluster: alone
 # A yes is a reservation, so that two scripts never stop two nodes.
 . "$(dirname "$0")/cases.sh"

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # cluster: alone
 """A topic that needs all its replicas forbids each restart, unless the script allows it to refuse writes."""
 

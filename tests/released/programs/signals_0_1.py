@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Exit codes of commands that a signal ends."""
 
 import asyncio

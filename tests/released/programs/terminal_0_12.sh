@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # A script that was started on a terminal meets no question where 0.12 had none, unless it deletes unread records.
 . "$(dirname "$0")/cases.sh"
 topic=purge-$$

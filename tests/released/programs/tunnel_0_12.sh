@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # cluster: alone
 # The check of health passes where only one node can be reached, as through a tunnel.
 . "$(dirname "$0")/cases.sh"

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Workers with `process`: what happens by default when a job fails, takes too long, or is stopped."""
 
 import asyncio

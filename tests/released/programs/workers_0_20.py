@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Workers of 0.20: extended leases, contexts, a policy that alters its queue, and a group that stops with a backlog."""
 
 import asyncio

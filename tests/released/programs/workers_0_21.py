@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Workers of 0.21: priorities, a job after two lost leases, a seek in a handler, and a job that counts its backlog."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 """Workers that stop themselves: their failed jobs are kept, and `process` works again."""
 
 import asyncio

@@ -165,7 +165,6 @@ class Line:
         settings = self._stand.queue.info.settings
         response = pb.TakeResponse(results=answer.results, suspect=answer.is_suspect)
         response.max_deliveries = settings.max_deliveries
-        response.has_dead_letter_topic = True
         response.lease.FromMilliseconds(answer.lease_ms)
         response.waited.FromMilliseconds(answer.waited_ms)
         for job in answer.jobs:

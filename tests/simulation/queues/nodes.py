@@ -48,7 +48,6 @@ class Node:
             check_letters=lambda *_: None,
             publish=self._publish,
             create_letter_topic=self._create_letter_topic,
-            raise_level=self._raise_level,
             cache_bytes=world.options.cache_bytes,
             open_jobs=world.options.open_jobs,
         )
@@ -126,9 +125,6 @@ class Node:
         await world.travel()
         world.make_missing_topic(name)
         await self.await_metadata(world.audit.image.version)
-
-    async def _raise_level(self, _):
-        raise AssertionError("these worlds have the newest feature level")
 
     async def _append_letters(self, topic_id, request):
         await self._world.travel()

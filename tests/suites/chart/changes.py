@@ -33,8 +33,6 @@ tls:
   clients: {issuer: {name: ours}}
   nodes: {issuer: {name: ours}}
 """
-FORMER_SECURE = SECURE.replace(", require_login: true", "")
-"""The former nodes do not know that setting."""
 BALANCER = f"""
 outside:
   enabled: true
@@ -275,13 +273,13 @@ class TestTiers:
 class TestOpen:
     name = "penstock-open"
 
-    def test_an_open_release_upgrades_only_with_the_operators_word(self, release: Release) -> None:
+    def test_a_release_of_the_previous_version_upgrades_after_its_check(self, release: Release) -> None:
         values = "{storage: {size: 1Gi}, image: {tag: previous}}"
-        release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f -", values)
+        release.run(f"helm install {self.name} {HOME}/previous/{CHART} {TRIAL} -f -", values)
         release.wait()
         release.shell(FILL)
         pods = release.pods()
-        assert TRIAL in release.upgrade("--set image.tag=", fails=True)
+        assert "node 1 accepts these settings" in check_by_the_manual(release, "--set image.tag=")
         for tag in ("previous", ""):
             said = release.upgrade(f"{TRIAL} --set image.tag={tag},config.limits.store_byts=1", fails=True)
             assert "would refuse its settings" in said
@@ -300,19 +298,6 @@ class TestOpen:
         until(lambda: "joining it" in release.logs(1), what="node 1 to join")
         release.wait()
         assert_nothing_lost(release)
-
-
-class TestRights:
-    name = "penstock-rights"
-
-    def test_an_upgrade_says_who_loses_rights(self, release: Release) -> None:
-        release.run(f"helm install {self.name} {HOME}/previous/{CHART} -f - --set image.tag=previous", FORMER_SECURE)
-        release.wait()
-        release.shell("penstock acl add '*' --read topic:news")
-        pods = release.pods()
-        assert "lose the ACL" in check_by_the_manual(release, "--set image.tag=")
-        assert release.pods() == pods
-        assert "lose the ACL" in release.upgrade("--set image.tag=")
 
 
 class TestSmall:

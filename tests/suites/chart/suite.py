@@ -9,8 +9,8 @@ from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
 from tests.suites import running
 from tests.suites.results import Result, of_pytest, with_exit_code
 
-COMMITS = {"previous": "2d4ce9af"}
-"""The commit with the chart of 0.21.0, whose releases must upgrade, by the tag of its image."""
+COMMITS = {"previous": "2e1f7bf8d"}
+"""The commit with the chart of 0.22.0, whose releases must upgrade, by the tag of its image."""
 HOME = running.FOLDER / "chart"
 ROOT = Path(__file__).parents[3]
 FROM_CONDA = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")

@@ -39,7 +39,6 @@ ELECTION_S = 30
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 CONTAINER = "/opt/penstock/container.py"
 SETTINGS = Path(__file__).with_name("node.toml")
-EXIT_SETTINGS = 2
 """The exit code with which penstockd refuses its settings or options."""
 NO_CONTROLLER = re.compile(r"no controller")
 BY_DESIGN = re.compile(r"the whole cluster stops|but needs \d+ in-sync replicas|and \d+ more partitions")
@@ -213,14 +212,9 @@ def try_settings(name: str, node_id: int) -> str:
             config.write_text(container["complete"](SETTINGS.read_text(), os.environ | own))
         except container["SetupError"] as error:
             raise RefusedError(f"{refused}: {error}") from error
-        start = ["penstockd", "start", "--config", str(config)]
-        dry_run = [*start, "--dry-run", "--skip-keys"]  # this pod does not get the nodes' secrets
+        # This pod does not get the nodes' secrets.
+        dry_run = ["penstockd", "start", "--config", str(config), "--dry-run", "--skip-keys"]
         done = subprocess.run(dry_run, capture_output=True, text=True, check=False)  # noqa: S603  the image's own program
-        if done.returncode == EXIT_SETTINGS and "No such option" in done.stderr:
-            # An image before 0.22. Its node reads the settings, and then ends because this pod has no disk.
-            done = subprocess.run(start, capture_output=True, text=True, check=False)  # noqa: S603  the same
-            if done.returncode != EXIT_SETTINGS:
-                return ""
     if done.returncode:
         raise RefusedError(f"{refused}: {done.stderr.replace(f'{folder}/', '').strip()}")
     return done.stdout.replace(f"{folder}/", "").strip()
@@ -233,13 +227,13 @@ def check_settings(name: str, replicas: int) -> None:
     print(try_settings(name, 1))
 
 
-def lost_rights() -> list[str]:
-    """Return who loses rights when the running nodes get the image's version. Node 1 is the last to get it."""
+def upgrade_notes() -> list[str]:
+    """Return what stands against giving the running nodes the image's version. Node 1 is the last to get it."""
     answer = penstock("cluster", "restart-check", "1", "--dry-run")
     if "error" in answer:
         said = answer["error"].get("message", "nothing")
         advice = "With access control, set restart.tokenSecret"
-        return [f"the cluster could not be asked whether somebody loses rights: {said}. {advice}"]
+        return [f"the cluster could not be asked whether its nodes can run beside this version: {said}. {advice}"]
     return list(answer.get("after_upgrade", ()))
 
 
@@ -347,7 +341,7 @@ def change(name: str, replicas: int, size: str, *, may_go_back: bool, cluster_id
     if replicas < nodes:
         check_scale_down(name, nodes, replicas)
     if nodes:
-        print(*lost_rights(), sep="\n")
+        print(*upgrade_notes(), sep="\n")
     if present is None:
         return
     former = requested(present["spec"]["volumeClaimTemplates"][0])
@@ -372,7 +366,7 @@ def main(arguments: list[str]) -> int:
                     time.sleep(PAUSE_S)
             case ["check", name, replicas]:
                 check_settings(name, int(replicas))
-                print(*lost_rights(), sep="\n")
+                print(*upgrade_notes(), sep="\n")
             case ["change", name, replicas, size, *options]:
                 cluster_id = "".join(one.partition("=")[2] for one in options if one.startswith("--cluster-id="))
                 change(name, int(replicas), size, may_go_back="--back" in options, cluster_id=cluster_id)

@@ -1,5 +1,5 @@
 {{- /* A job that runs before anything else changes. It refuses settings that the nodes would refuse, to strand replicas
-or voters, and to change the cluster's id. It says who loses rights, and grows the volumes.
+or voters, and to change the cluster's id. It names nodes that are too old, and grows the volumes.
 
 An upgrade's job needs the API server only if it lowers the replicas or changes the size, or if the chart cannot see
 whether it does. What a rollback to this revision will change is not known yet, so that has a job of its own.

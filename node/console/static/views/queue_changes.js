@@ -60,7 +60,6 @@ export async function retryJobs(queue, done) {
     const planned = await call("RetryJobs", { queue, below: found.below, max_jobs: Number(most.value), validate_only: true });
     const wanted = Number(planned.retried);
     if (!wanted) throw new Error(planned.more ? "No job can be retried now: the queue is full or busy." : "These jobs have been retried or dropped meanwhile.");
-    if (!planned.below.length) throw new Error("The queue's coordinator has an older version. Use penstock queue retry.");
     const request = { queue, below: planned.below, max_jobs: wanted };
     const answer = await once(() => change("RetryJobs", request), () => retriedOf(request));
     // Without `more`, what is missing from the answer was retried by a request whose answer was lost.

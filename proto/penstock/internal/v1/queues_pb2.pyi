@@ -176,6 +176,7 @@ class WorkerAnswer(_message.Message):
     waited_ms: _builtins.int
     suspect: _builtins.bool
     can_watch: _builtins.bool
+    """unused"""
     paused: _builtins.bool
     @_builtins.property
     def results(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:

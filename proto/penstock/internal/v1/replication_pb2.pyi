@@ -121,7 +121,7 @@ class Hello(_message.Message):
     stream_number: _builtins.int
     """Higher than that of every earlier stream of this node_epoch to this leader."""
     serves_consumers: _builtins.bool
-    """Always true. A leader of 0.21 sends consumers only to a follower that says so (rule 90)."""
+    """unused"""
     def __init__(
         self,
         *,

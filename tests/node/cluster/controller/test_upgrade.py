@@ -82,7 +82,7 @@ async def test_the_controller_serves_only_sessions_while_an_old_node_runs_and_sa
     for call in (driver.controller.require_level(asked, T), driver.register(2, supported_level=OLDEST_LEVEL - 1)):
         error = await refusal(call)
         assert error.reason is Reason.UNSUPPORTED
-        assert "nodes [2] run a version before 0.21: to upgrade, stop all nodes" in error.message
+        assert "nodes [2] run a version before 0.22: to upgrade, stop all nodes" in error.message
     assert driver.view.image.feature_level == 4
 
     connected.remove(2)

@@ -51,20 +51,19 @@ def test_protobuf_reads_the_jobs(jobs):
             st.lists(st.sampled_from(pb.SettlementResult.values()), max_size=3) | st.just([1] * 20_000),
             st.sampled_from([1, 2**63]),
             *[st.sampled_from([0, 1, 30_001])] * 3,
-            *[st.booleans()] * 2,
+            st.booleans(),
         ),
         max_size=4,
     )
 )
 def test_each_response_has_its_own_other_fields(responses):
-    for results, queue_id, lease_ms, waited_ms, most, is_suspect, has_letters in responses:
+    for results, queue_id, lease_ms, waited_ms, most, is_suspect in responses:
         response = WorkerResponse(results, lease_ms=lease_ms, waited_ms=waited_ms, is_suspect=is_suspect)
-        settings = {"max_deliveries": most, "has_dead_letters": has_letters}
         expected = pb.TakeResponse(results=results, queue_id=queue_id, suspect=is_suspect, max_deliveries=most)
-        expected.has_dead_letter_topic, expected.can_watch = has_letters, True
+        expected.has_dead_letter_topic = expected.can_watch = True
         expected.lease.FromMilliseconds(lease_ms)
         expected.waited.FromMilliseconds(waited_ms)
-        assert take_response(queue_id, response, {}, as_text=False, **settings) == expected.SerializeToString()
+        assert take_response(queue_id, response, {}, as_text=False, max_deliveries=most) == expected.SerializeToString()
 
 
 def test_the_longest_wait_is_cut_short_before_a_proxy_gives_up() -> None:

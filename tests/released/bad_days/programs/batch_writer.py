@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A service collects 20 records or waits five seconds, inserts them together, and commits."""
 
 import asyncio

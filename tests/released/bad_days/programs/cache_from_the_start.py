@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A service fills a cache, so it reads each partition that it gets from the beginning."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: redis f43eb76 6604ffb
+# releases: redis 6604ffb
 # fails on: bfca847
 """Tasks call a service with gRPC, and send a further task. Each child is replaced after three tasks."""
 

@@ -1,4 +1,4 @@
-# releases: redis f43eb76 6604ffb
+# releases: redis 6604ffb
 # fails on: bfca847
 """A worker of Celery with 20 threads and late acks."""
 

@@ -1,4 +1,4 @@
-# releases: redis bfca847 f43eb76 6604ffb
+# releases: redis 6604ffb
 """A worker of Celery with two children, whose tasks try again a second after the database has failed."""
 
 import shop

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A job reads orders, and writes a parcel for each in one transaction with its offsets. It ends without a lag."""
 
 from shop import BOOTSTRAP, GROUP, TOPIC, save

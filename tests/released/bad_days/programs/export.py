@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A script publishes 60 orders in pages, and marks each page. After a failure, it is simply run again."""
 
 import asyncio

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A nightly job watches its group's commits, and stops when they have reached the ends that it saw at its start."""
 
 import asyncio

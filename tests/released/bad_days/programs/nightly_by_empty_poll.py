@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A nightly job leaves the commits to the client, and ends when nothing has come for ten seconds."""
 
 from shop import BOOTSTRAP, GROUP, TOPIC, save

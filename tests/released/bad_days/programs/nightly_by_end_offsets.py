@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A nightly job notes where the partitions end, and stops when it has handled the last record of each."""
 

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A nightly job asks how far its group is behind, and ends when it has handled that many records."""
 

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A job keeps its offsets with its rows in SQLite, seeks to them when it gets a partition, and ends without a lag."""
 
 import asyncio

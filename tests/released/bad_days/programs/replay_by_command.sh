@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 # An operator sets the group back, and runs the nightly job by hand.
 set -e
 penstock group seek "$TOPIC" --to earliest --yes

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A script sets its group back by committing offset 0, and then loads the whole topic again."""
 

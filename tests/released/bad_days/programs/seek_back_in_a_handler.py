@@ -1,4 +1,4 @@
-# releases: f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A service was moved from a loop of polls to `process`, and still seeks back to a record that has failed."""
 

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A service commits after each record. If one fails, it seeks back to get it again. SIGTERM raises SystemExit."""
 
 import signal

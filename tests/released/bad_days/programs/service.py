@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A service of which any number of instances run, and which a deploy stops with SIGTERM."""
 
 import signal

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A service hands the parts of each record to a pool of threads, and lets the pool finish before it exits."""
 

@@ -1,4 +1,4 @@
-# releases: bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A web application under gunicorn. It is loaded before the forks, and its workers share one global producer."""
 
 import os

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A web application under gunicorn. Each worker opens its producer after the fork, and closes it at its end."""
 
 import os

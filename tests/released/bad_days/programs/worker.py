@@ -1,4 +1,4 @@
-# releases: ab8de40 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """The usual worker, with 20 slots."""
 

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A worker collects 20 jobs, inserts them together and settles them. It ends when a long poll is empty."""
 

@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A worker under a supervisor. One of its jobs may use up the memory, so that the system kills it."""
 
 import signal

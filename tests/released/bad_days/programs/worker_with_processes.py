@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 bfca847 f43eb76 6604ffb
+# releases: 6604ffb
 """A worker keeps a pool of four forked processes for work that needs the processor."""
 
 import multiprocessing

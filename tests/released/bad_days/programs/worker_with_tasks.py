@@ -1,4 +1,4 @@
-# releases: 3a1e8e4 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A worker iterates over its jobs, and starts a task for each, 20 at most. SIGTERM lets them finish."""
 

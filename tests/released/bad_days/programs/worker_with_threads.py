@@ -1,4 +1,4 @@
-# releases: ab8de40 f43eb76 6604ffb
+# releases: 6604ffb
 # fails on: bfca847
 """A worker as for SQS: it receives up to 20 jobs, gives each a thread, and ends when a long poll is empty."""
 
