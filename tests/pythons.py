@@ -1,4 +1,4 @@
-"""`make test-pythons`: run the tests on each Python from 3.14 on that is found on the PATH or in pyenv.
+"""`make test-pythons`: run the tests on each Python from 3.15 on that is found on the PATH or in pyenv.
 
 Makes a virtual environment for each, .venv-3.x, installs the tests' dependencies, runs the tests, and prints a table.
 Arguments are handed to pytest. It needs nothing installed.
@@ -14,7 +14,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 MINORS = range(14, 20)
-REQUIRED = (14, 15)
+"""The minors that are looked for. The suites of Airflow and Quix Streams need 3.14."""
+REQUIRED = (15,)
 """Supported minors; the others are tried where they are found."""
 
 
@@ -73,7 +74,7 @@ def run_tests(minor: int, python: str, pytest_arguments: Sequence[str]) -> tuple
 
 def main() -> int:
     """Run everything; the exit code is 1 if any Python failed, or none was found."""
-    found = interpreters()
+    found = {minor: python for minor, python in interpreters().items() if minor >= min(REQUIRED)}
     results = {minor: run_tests(minor, python, sys.argv[1:]) for minor, python in found.items()}
     print("\nPython  result  pytest")
     for minor in sorted({*REQUIRED, *results}):

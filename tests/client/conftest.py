@@ -1,7 +1,6 @@
 """Fixtures: a reference cluster on the test's event loop, or in a thread of its own for the blocking face."""
 
 import asyncio
-import logging
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager
@@ -12,18 +11,7 @@ import pytest
 
 from penstock.client import Admin, Consumer, Producer
 from penstock.client.clock import SystemClock
-from tests import grpcio
 from tests.client.reference_server import Cluster, reference_cluster
-
-
-def _is_no_lost_race(line: logging.LogRecord) -> bool:
-    """Before 1.80, grpcio logs an error whenever two event loops of a process wake up for one event."""
-    is_blocked = line.exc_info is not None and line.exc_info[0] is BlockingIOError
-    return not (is_blocked and "PollerCompletionQueue._handle_events" in str(line.msg))
-
-
-if grpcio.VERSION < (1, 80):
-    logging.getLogger("asyncio").addFilter(_is_no_lost_race)
 
 
 @pytest.fixture

@@ -138,7 +138,7 @@ def in_use() -> None:
 
 def again_and_again(children: str) -> None:
     """Threads send all the time, and others fork. Each child forks too. The parent prints how many it has sent."""
-    # Python 3.14 warns of each such fork. A child that is forked during that warning hangs when it forks itself.
+    # Python warns of each such fork. A child that is forked during that warning hangs when it forks itself.
     warnings.simplefilter("ignore", DeprecationWarning)
     numbers, has_ended = itertools.count(), threading.Event()
 

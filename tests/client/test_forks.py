@@ -10,7 +10,6 @@ import pytest
 
 from tests.client.certificates.made import certificates, server_credentials
 from tests.client.conftest import ServedCluster
-from tests.interpreter import PYTHON
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")]
 PROJECT = Path(__file__).parents[2]
@@ -19,7 +18,7 @@ MADE = "was made in process PARENT; make one in each process, after the fork"
 
 def run(served: ServedCluster, *arguments: str) -> list[str]:
     """Run a program of `forking_program` in a process of its own: this one runs gRPC's server."""
-    command = [PYTHON, "-m", "tests.client.forking_program", served.cluster.bootstrap(), *arguments]
+    command = [sys.executable, "-m", "tests.client.forking_program", served.cluster.bootstrap(), *arguments]
     done = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.splitlines()

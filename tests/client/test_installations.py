@@ -1,4 +1,4 @@
-"""The clients do not depend on how Python and grpcio were built. The suite `conda` runs this on other builds."""
+"""The clients do not depend on how Python and grpcio were built."""
 
 import sys
 

@@ -7,10 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.client.conftest import ServedCluster
-from tests.interpreter import PYTHON
 
 pytestmark = pytest.mark.long
-GEVENT = pytest.mark.skipif(sys.executable != PYTHON, reason="the other Python has no gevent")
 
 IMPORTS = """
 import sys
@@ -89,7 +87,7 @@ interrupting.at_each_place(play, int(sys.argv[3]))
 
 
 def output_of(program: str, *arguments: str) -> list[str]:
-    command = [PYTHON, "-c", program, *arguments]
+    command = [sys.executable, "-c", program, *arguments]
     done = subprocess.run(
         command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=280, check=False
     )
@@ -103,7 +101,7 @@ def output_of(program: str, *arguments: str) -> list[str]:
         ("from penstock.client import Producer", "grpc._cython.cygrpc", "send"),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "send"),
         ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "fork"),
-        pytest.param("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "gevent", marks=GEVENT),
+        ("from penstock.client.blocking import Producer", "grpc._cython.cygrpc", "gevent"),
         pytest.param(
             "from penstock.client.blocking import Producer",
             "penstock.client.blocking.base",
@@ -192,7 +190,6 @@ with postponed():
     assert output_of(POSTPONING + program) == ["True", "handled"]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 15) or sys.executable != PYTHON, reason="there are no lazy imports")
 def test_a_process_sends_after_an_interrupted_lazy_import(served: ServedCluster) -> None:
     served.cluster.create("orders")
     program = "lazy from penstock.client import Producer\n" + IMPORTS

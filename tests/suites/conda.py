@@ -1,27 +1,31 @@
-"""Our own tests of forks, timers and installations, whose programs run on conda-forge's Python and grpcio.
+"""The client of 0.22 on conda-forge's Python and grpcio, with that release's tests of forks, timers and installations.
 
-That Python lacks `os.memfd_create`, and that grpcio links gRPC and abseil as shared libraries. The nodes and the tests
-themselves run on this Python. pip installs Penstock there, and must leave conda's grpcio alone.
+conda-forge has no grpcio for Python 3.15, so its users keep that client. Its Python lacks `os.memfd_create`, and its
+grpcio links gRPC and abseil as shared libraries. pip installs the client there, and must leave conda's grpcio alone.
+The tests run on this Python, and start their programs on that one. Where they need nodes, those are today's.
 """
 
 import shutil
 import sys
 from pathlib import Path
 
-from tests import interpreter
 from tests.suites import running
 from tests.suites.applications import judge
+from tests.suites.released_client import COMMIT, ROOT
 from tests.suites.results import Result, of_pytest, with_exit_code
 
 PACKAGES = ("python=3.14.8", "grpcio=1.80.0", "pip")
-PROJECT = running.LOCK.parent
+HOME = running.FOLDER / "conda"
+SOURCES = HOME / "penstock"
+"""The sources of 0.22, with their tests."""
 TESTS = (
     "tests/client/test_forks.py",
     "tests/client/test_installations.py",
     "tests/client/test_interrupts.py",
-    "tests/celery/cluster/test_timers.py",
-    "tests/celery/cluster/test_replaced_children.py",
+    "tests/cluster/celery/test_timers.py",
+    "tests/cluster/celery/test_replaced_children.py",
 )
+PLUGIN = Path(__file__).with_name("conda_plugin.py")
 TIMEOUT_S = 2_400.0
 INSTALLER = "from importlib.metadata import distribution; print(distribution('grpcio').read_text('INSTALLER'))"
 
@@ -32,24 +36,28 @@ def run() -> list[Result]:
     installer = running.fetched([str(python), "-c", INSTALLER]).strip()
     kept = judge.result("keeps-grpcio", [] if installer == "conda" else [f"{installer} has replaced conda's grpcio"])
     report.unlink(missing_ok=True)
-    command = [sys.executable, "-m", "pytest", "--verbose", f"--junit-xml={report}", *TESTS]
-    code = running.run(command, PROJECT, log, TIMEOUT_S, {interpreter.VARIABLE: str(python)})
+    shutil.copy(PLUGIN, SOURCES)
+    command = [sys.executable, "-m", "pytest", "-p", PLUGIN.stem, "--verbose", f"--junit-xml={report}", *TESTS]
+    variables = {"PYTHONPATH": str(SOURCES), "PENSTOCK_TEST_PYTHON": str(python), "PENSTOCK_TEST_NODES": str(ROOT)}
+    code = running.run(command, SOURCES, log, TIMEOUT_S, variables)
     return with_exit_code([kept, *(of_pytest(report.read_text()) if report.exists() else [])], code)
 
 
 def _environment() -> Path:
-    """Make the environment, unless it is newer than the requirements, and return its Python."""
-    folder = running.FOLDER / "conda"
-    done, python, pins = folder / "complete", folder / "bin" / "python", folder / "constraints.txt"
-    sources = Path(__file__), running.LOCK, PROJECT / "pyproject.toml"
-    if not done.exists() or any(done.stat().st_mtime < source.stat().st_mtime for source in sources):
-        shutil.rmtree(folder, ignore_errors=True)
+    """Make the environment and unpack the sources, unless they are newer than this file. Return its Python."""
+    prefix, done, pins = HOME / "environment", HOME / "complete", HOME / "constraints.txt"
+    python = prefix / "bin" / "python"
+    if not done.exists() or done.stat().st_mtime < Path(__file__).stat().st_mtime:
+        shutil.rmtree(HOME, ignore_errors=True)
+        SOURCES.mkdir(parents=True)
+        running.fetched(["git", "archive", f"--output={HOME}/penstock.tar", COMMIT], ROOT)
+        running.fetched(["tar", "--extract", f"--file={HOME}/penstock.tar"], SOURCES)
         running.fetched(
-            ["micromamba", "create", "--yes", "--quiet", f"--prefix={folder}", "-c", "conda-forge", *PACKAGES]
+            ["micromamba", "create", "--yes", "--quiet", f"--prefix={prefix}", "-c", "conda-forge", *PACKAGES]
         )
-        lines = running.LOCK.read_text().splitlines(keepends=True)
+        lines = (SOURCES / running.LOCK.name).read_text().splitlines(keepends=True)
         pins.write_text("".join(line for line in lines if not line.startswith("grpcio")))
         pip = [str(python), "-m", "pip", "install", "--quiet", f"--constraint={pins}"]
-        running.fetched([*pip, f"--editable={PROJECT}[celery]", "psutil"])
+        running.fetched([*pip, f"--editable={SOURCES}[celery]", "psutil"])
         done.touch()
     return python

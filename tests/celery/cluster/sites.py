@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 import uuid
 from collections import Counter
 from collections.abc import Iterator
@@ -16,7 +17,6 @@ from kombu import pools
 from penstock.client import QueueCounts, Record, TopicPartition, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.celery.cluster.program import make_app
-from tests.interpreter import PYTHON
 from tests.waiting import PATIENCE_S, wait_until
 
 PROJECT = Path(__file__).parents[3]
@@ -68,7 +68,7 @@ class Site:
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("CELERY_")}
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(
-                [PYTHON, "-m", "celery", "-A", "tests.celery.cluster.program:app", *arguments],
+                [sys.executable, "-m", "celery", "-A", "tests.celery.cluster.program:app", *arguments],
                 cwd=self.folder,
                 env=inherited | variables | {"PYTHONPATH": str(PROJECT), "PYTHONUNBUFFERED": "1"},
                 stdin=subprocess.DEVNULL,

@@ -1,13 +1,13 @@
 """Senders with a timer around each send, whose signal handler raises. Airflow's scheduler is one."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from penstock.client.local.cluster import DevCluster
 from tests.celery.cluster.sites import PROJECT, new_prefix, records, url_of
-from tests.interpreter import PYTHON
 
 pytestmark = pytest.mark.long
 
@@ -82,7 +82,7 @@ def run(node: DevCluster, folder: Path, program: str, *arguments: str) -> tuple[
     """Return the words that a program prints, and the ids of the tasks that it has sent."""
     prefix = new_prefix()
     (file := folder / "sender.py").write_text(f"import sys; sys.path.append({str(PROJECT)!r})\n{program}")
-    command = [PYTHON, file, url_of(node, prefix), *arguments]
+    command = [sys.executable, file, url_of(node, prefix), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.split(), [record.key.decode() for record in records(node, f"{prefix}.tasks.celery")]

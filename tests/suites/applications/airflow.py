@@ -1,5 +1,7 @@
 """Airflow with its Celery executor, whose only setting for Penstock is the broker's URL.
 
+Airflow refuses Python 3.15, so it has the client of 0.22. The nodes are today's.
+
 Its scheduler gives each send a second, and sends a batch of tasks from new processes. The DAG runs on a new cluster,
 then beside busy processes, and then after the kill of a node. No task may fail for a send, or run twice.
 """
@@ -12,7 +14,7 @@ from pathlib import Path
 
 from penstock.client.local.ports import free_ports
 from tests import pythons
-from tests.suites import running
+from tests.suites import released_client, running
 from tests.suites.applications import judge, postgres
 from tests.suites.applications.harness import HERE, WAIT_TIMEOUT_S, Harness, Program, StalledError, fetched_folder, play
 from tests.suites.results import Result
@@ -32,7 +34,7 @@ def run() -> list[Result]:
     if (base := pythons.interpreters().get(PYTHON_MINOR)) is None:
         raise running.UnavailableError(f"Airflow needs Python 3.{PYTHON_MINOR}, on PATH or in pyenv")
     programs = postgres.find_programs()
-    packages = f"--requirement={PINNED}", f"--editable={running.LOCK.parent}[celery]"
+    packages = f"--requirement={PINNED}", released_client.REQUIREMENT
     python = running.environment(fetched_folder(PINNED), *packages, constraints=PINNED, base=base)
     return play("airflow", lambda harness: _scenario(harness, python, programs))
 

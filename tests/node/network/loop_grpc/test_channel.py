@@ -28,7 +28,6 @@ from penstock.protocol.http2.session import CLOSED, DATA
 from penstock.protocol.loop_grpc import channel as module
 from penstock.protocol.loop_grpc import dialing
 from penstock.protocol.loop_grpc.headers import request_block
-from tests import grpcio
 from tests.certificates import Authority
 from tests.nghttp2 import OF_CHANNELS, OF_LOOP_CHANNELS, http2_by, needs_nghttp2
 from tests.node.network.loop_grpc import ends
@@ -310,13 +309,10 @@ async def test_a_certificate_is_valid_for_the_hosts_that_grpcio_accepts(
             channel_to(address._replace(host=host), tls.channel(), on_loop=True) as own,
             channel_to(address, tls.channel(), options) as reference,
         ):
-            # Before 1.78, grpcio ignores the common name beside an alternative name of any kind.
-            is_ignored = grpcio.VERSION < (1, 78) and host == "common" and is_accepted
-            channels = (own,) if is_ignored else (reference, own)
-            for channel in channels:
+            for channel in (reference, own):
                 call = channel.unary_unary("/t.T/Echo")(b"", timeout=ends.WAIT_S, wait_for_ready=is_accepted)
                 assert await code_of(call) is (Code.OK if is_accepted else Code.UNAVAILABLE)
-        assert service.began == len(channels) * is_accepted
+        assert service.began == 2 * is_accepted
     finally:
         await listener.stop(None)
 
