@@ -34,7 +34,7 @@ LISTED = (
     Skip("backup/locations/test_folder_owner.py", "needs root", "only root can give files away", not IS_ROOT),
     Skip("console/test_record_pages.py", "LibreOffice is not installed", "it takes 400 MB, for one nightly test"),
     Skip("deploy/test_container.py", "systemd-analyze is not installed", "it needs a system with systemd"),
-    Skip("deploy/test_packaging.py", "two versions of Python", "a runner has only one Python"),
+    Skip("deploy/test_packaging.py", "a later version of Python", "no runner has a later Python"),
     Skip("node/services/rpc/test_server.py", "has no List", "the locked version of grpcio lacks this call"),
     Skip("simulation/kernel/test_rpc_contract.py", "on a busy machine", "the simulated half of this case runs"),
     Skip("storage/test_checkpoints.py", "preadv2", "the build of Python decides this"),

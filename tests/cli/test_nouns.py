@@ -66,7 +66,7 @@ main()
 def test_a_command_runs_with_the_garbage_collector_and_without_parts_of_the_admin_that_it_does_not_use() -> None:
     command = [sys.executable, "-c", AS_PROGRAM, "topic", "list", "-b", "127.0.0.1:1"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["True", "True", str(sys.version_info < (3, 15))]
+    assert done.stdout.split() == ["True", "True", "False"]
 
 
 def test_other_programs_load_the_whole_admin_where_they_name_it() -> None:

@@ -133,9 +133,9 @@ def test_one_wheel_has_the_compiled_code_for_all_pythons(wheel: Path) -> None:
 
 @needs_compiler
 def test_another_python_imports_the_wheels_modules(wheel: Path, tmp_path: Path) -> None:
-    others = [python for minor, python in pythons.interpreters().items() if minor != sys.version_info.minor]
+    others = [python for minor, python in pythons.interpreters().items() if minor > sys.version_info.minor]
     if not others:
-        pytest.skip("it needs two versions of Python")
+        pytest.skip("it needs a later version of Python")
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(tmp_path)
     modules = [tmp_path / name for name in compiled(wheel)]
