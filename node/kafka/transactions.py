@@ -339,11 +339,13 @@ async def _staging(
         present = await services.transactions.find_present(request.transactional_id, present.transaction)
     transaction = present.transaction
     await services.locator.owners.check_transaction(context.permissions.caller, transaction.producer_id)
-    check_instance(context, request.group_id, request.member_id, request.group_instance_id, request.generation_id)
+    check_instance(
+        context, request.group_id, request.member_id, request.group_instance_id, request.generation_id_or_member_epoch
+    )
     partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in existing}
     late_requests.check_offsets(coordinator_at(context, request.group_id), request, present, partitions, context)
     member_id = request.member_id
-    generation = generation_at(context, request.group_id, member_id, request.generation_id)
+    generation = generation_at(context, request.group_id, member_id, request.generation_id_or_member_epoch)
     if not member_id:
         member_id, generation = _owner(partitions, members_at(context, request.group_id).core)
     staging = pb.StageOffsetsRequest(
@@ -407,7 +409,7 @@ def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str,
             )
             for one, code in zip(topic.partitions, topic_codes, strict=True)
         ]
-        topics.append(TxnOffsetCommitResponseTopic(topic.name, partitions))
+        topics.append(TxnOffsetCommitResponseTopic(topic.name, partitions=partitions))
     return TxnOffsetCommitResponse(topics=topics)
 
 

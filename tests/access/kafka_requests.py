@@ -71,7 +71,7 @@ def requests(world: World) -> dict[str, KafkaRequest]:
         ),
         "AddOffsetsToTxn": asked(4, transactional_id=transactional_id, group_id=group),
         "EndTxn": asked(4, transactional_id=transactional_id),
-        "TxnOffsetCommit": asked(4, transactional_id=transactional_id, group_id=group, topics=[(topic, offset)]),
+        "TxnOffsetCommit": asked(4, transactional_id=transactional_id, group_id=group, topics=[(topic, NO_ID, offset)]),
         "DescribeAcls": asked(3, **ANY_ACL),
         "CreateAcls": asked(3, creations=[(2, topic, 3, "User:x", "*", 3, 3)]),
         "DeleteAcls": asked(3, filters=[(2, topic, 3, f"User:{world.user}", None, 1, 1)]),

@@ -22,6 +22,8 @@ _pack_q, _unpack_q = Struct(">q").pack, Struct(">q").unpack_from
 class ApiVersionsRequest(NamedTuple):
     client_software_name: str = ""
     client_software_version: str = ""
+    cluster_id: str | None = None
+    node_id: int = -1
 
 
 class ApiVersion(NamedTuple):
@@ -53,7 +55,7 @@ class ApiVersionsResponse(NamedTuple):
 
 
 def _read_ApiVersionsRequest_0(f, p):
-    return _new(ApiVersionsRequest, ("", "")), p
+    return _new(ApiVersionsRequest, ("", "", None, -1)), p
 
 
 def _read_ApiVersionsRequest_1(f, p):
@@ -61,7 +63,18 @@ def _read_ApiVersionsRequest_1(f, p):
     client_software_version, p = get_cstring(f, p)
     if f[p]: p = get_tags(f, p)[1]
     else: p += 1
-    return _new(ApiVersionsRequest, (client_software_name, client_software_version)), p
+    return _new(ApiVersionsRequest, (client_software_name, client_software_version, None, -1)), p
+
+
+def _read_ApiVersionsRequest_2(f, p):
+    client_software_name, p = get_cstring(f, p)
+    client_software_version, p = get_cstring(f, p)
+    cluster_id, p = get_cnstring(f, p)
+    node_id, = _unpack_i(f, p)
+    p += 4
+    if f[p]: p = get_tags(f, p)[1]
+    else: p += 1
+    return _new(ApiVersionsRequest, (client_software_name, client_software_version, cluster_id, node_id)), p
 
 
 def _write_ApiVersion_0(o, m):
@@ -132,5 +145,5 @@ def _write_ApiVersionsResponse_2(o, m):
     put_tags(o, t)
 
 
-API_VERSIONS_REQUEST = MessageCodec(ApiVersionsRequest, 3, {0: _read_ApiVersionsRequest_0, 1: _read_ApiVersionsRequest_0, 2: _read_ApiVersionsRequest_0, 3: _read_ApiVersionsRequest_1, 4: _read_ApiVersionsRequest_1}, {})
-API_VERSIONS_RESPONSE = MessageCodec(ApiVersionsResponse, 3, {}, {0: _write_ApiVersionsResponse_0, 1: _write_ApiVersionsResponse_1, 2: _write_ApiVersionsResponse_1, 3: _write_ApiVersionsResponse_2, 4: _write_ApiVersionsResponse_2})
+API_VERSIONS_REQUEST = MessageCodec(ApiVersionsRequest, 3, {0: _read_ApiVersionsRequest_0, 1: _read_ApiVersionsRequest_0, 2: _read_ApiVersionsRequest_0, 3: _read_ApiVersionsRequest_1, 4: _read_ApiVersionsRequest_1, 5: _read_ApiVersionsRequest_2}, {})
+API_VERSIONS_RESPONSE = MessageCodec(ApiVersionsResponse, 3, {}, {0: _write_ApiVersionsResponse_0, 1: _write_ApiVersionsResponse_1, 2: _write_ApiVersionsResponse_1, 3: _write_ApiVersionsResponse_2, 4: _write_ApiVersionsResponse_2, 5: _write_ApiVersionsResponse_2})

@@ -22,6 +22,7 @@ class DeleteGroupsRequest(NamedTuple):
 class DeletableGroupResult(NamedTuple):
     group_id: str = ""
     error_code: int = 0
+    error_message: str | None = None
 
 
 class DeleteGroupsResponse(NamedTuple):
@@ -44,7 +45,7 @@ def _read_DeleteGroupsRequest_1(f, p):
 
 
 def _write_DeletableGroupResult_0(o, m):
-    group_id, error_code = m
+    group_id, error_code, _ = m
     put_string(o, group_id)
     o += _pack_h(error_code)
 
@@ -57,7 +58,7 @@ def _write_DeleteGroupsResponse_0(o, m):
 
 
 def _write_DeletableGroupResult_1(o, m):
-    group_id, error_code = m
+    group_id, error_code, _ = m
     put_cstring(o, group_id)
     o += _pack_h(error_code)
     o.append(0)
@@ -71,5 +72,21 @@ def _write_DeleteGroupsResponse_1(o, m):
     o.append(0)
 
 
-DELETE_GROUPS_REQUEST = MessageCodec(DeleteGroupsRequest, 2, {0: _read_DeleteGroupsRequest_0, 1: _read_DeleteGroupsRequest_0, 2: _read_DeleteGroupsRequest_1}, {})
-DELETE_GROUPS_RESPONSE = MessageCodec(DeleteGroupsResponse, 2, {}, {0: _write_DeleteGroupsResponse_0, 1: _write_DeleteGroupsResponse_0, 2: _write_DeleteGroupsResponse_1})
+def _write_DeletableGroupResult_2(o, m):
+    group_id, error_code, error_message = m
+    put_cstring(o, group_id)
+    o += _pack_h(error_code)
+    put_cnstring(o, error_message)
+    o.append(0)
+
+
+def _write_DeleteGroupsResponse_2(o, m):
+    throttle_time_ms, results = m
+    o += _pack_i(throttle_time_ms)
+    put_ccount(o, len(results))
+    for i in results: _write_DeletableGroupResult_2(o, i)
+    o.append(0)
+
+
+DELETE_GROUPS_REQUEST = MessageCodec(DeleteGroupsRequest, 2, {0: _read_DeleteGroupsRequest_0, 1: _read_DeleteGroupsRequest_0, 2: _read_DeleteGroupsRequest_1, 3: _read_DeleteGroupsRequest_1}, {})
+DELETE_GROUPS_RESPONSE = MessageCodec(DeleteGroupsResponse, 2, {}, {0: _write_DeleteGroupsResponse_0, 1: _write_DeleteGroupsResponse_0, 2: _write_DeleteGroupsResponse_1, 3: _write_DeleteGroupsResponse_2})

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from penstock.node.kafka.wire import *  # noqa: F403
 
 _new = tuple.__new__
+_pack_16s, _unpack_16s = Struct(">16s").pack, Struct(">16s").unpack_from
 _pack_i, _unpack_i = Struct(">i").pack, Struct(">i").unpack_from
 _pack_ih, _unpack_ih = Struct(">ih").pack, Struct(">ih").unpack_from
 _pack_iq, _unpack_iq = Struct(">iq").pack, Struct(">iq").unpack_from
@@ -28,6 +29,7 @@ class TxnOffsetCommitRequestPartition(NamedTuple):
 
 class TxnOffsetCommitRequestTopic(NamedTuple):
     name: str = ""
+    topic_id: bytes = bytes(16)
     partitions: Sequence[TxnOffsetCommitRequestPartition] = ()
 
 
@@ -36,7 +38,7 @@ class TxnOffsetCommitRequest(NamedTuple):
     group_id: str = ""
     producer_id: int = 0
     producer_epoch: int = 0
-    generation_id: int = -1
+    generation_id_or_member_epoch: int = -1
     member_id: str = ""
     group_instance_id: str | None = None
     topics: Sequence[TxnOffsetCommitRequestTopic] = ()
@@ -49,6 +51,7 @@ class TxnOffsetCommitResponsePartition(NamedTuple):
 
 class TxnOffsetCommitResponseTopic(NamedTuple):
     name: str = ""
+    topic_id: bytes = bytes(16)
     partitions: Sequence[TxnOffsetCommitResponsePartition] = ()
 
 
@@ -68,7 +71,7 @@ def _read_TxnOffsetCommitRequestTopic_0(f, p):
     name, p = get_string(f, p)
     n, p = get_count(f, p)
     partitions, p = get_items(f, p, n, _read_TxnOffsetCommitRequestPartition_0)
-    return _new(TxnOffsetCommitRequestTopic, (name, partitions)), p
+    return _new(TxnOffsetCommitRequestTopic, (name, bytes(16), partitions)), p
 
 
 def _read_TxnOffsetCommitRequest_0(f, p):
@@ -92,7 +95,7 @@ def _read_TxnOffsetCommitRequestTopic_1(f, p):
     name, p = get_string(f, p)
     n, p = get_count(f, p)
     partitions, p = get_items(f, p, n, _read_TxnOffsetCommitRequestPartition_1)
-    return _new(TxnOffsetCommitRequestTopic, (name, partitions)), p
+    return _new(TxnOffsetCommitRequestTopic, (name, bytes(16), partitions)), p
 
 
 def _read_TxnOffsetCommitRequest_1(f, p):
@@ -120,13 +123,13 @@ def _read_TxnOffsetCommitRequestTopic_2(f, p):
     partitions, p = get_items(f, p, n, _read_TxnOffsetCommitRequestPartition_2)
     if f[p]: p = get_tags(f, p)[1]
     else: p += 1
-    return _new(TxnOffsetCommitRequestTopic, (name, partitions)), p
+    return _new(TxnOffsetCommitRequestTopic, (name, bytes(16), partitions)), p
 
 
 def _read_TxnOffsetCommitRequest_2(f, p):
     transactional_id, p = get_cstring(f, p)
     group_id, p = get_cstring(f, p)
-    producer_id, producer_epoch, generation_id = _unpack_qhi(f, p)
+    producer_id, producer_epoch, generation_id_or_member_epoch = _unpack_qhi(f, p)
     p += 14
     member_id, p = get_cstring(f, p)
     group_instance_id, p = get_cnstring(f, p)
@@ -134,7 +137,31 @@ def _read_TxnOffsetCommitRequest_2(f, p):
     topics, p = get_items(f, p, n, _read_TxnOffsetCommitRequestTopic_2)
     if f[p]: p = get_tags(f, p)[1]
     else: p += 1
-    return _new(TxnOffsetCommitRequest, (transactional_id, group_id, producer_id, producer_epoch, generation_id, member_id, group_instance_id, topics)), p
+    return _new(TxnOffsetCommitRequest, (transactional_id, group_id, producer_id, producer_epoch, generation_id_or_member_epoch, member_id, group_instance_id, topics)), p
+
+
+def _read_TxnOffsetCommitRequestTopic_3(f, p):
+    topic_id, = _unpack_16s(f, p)
+    p += 16
+    n, p = get_ccount(f, p)
+    partitions, p = get_items(f, p, n, _read_TxnOffsetCommitRequestPartition_2)
+    if f[p]: p = get_tags(f, p)[1]
+    else: p += 1
+    return _new(TxnOffsetCommitRequestTopic, ("", topic_id, partitions)), p
+
+
+def _read_TxnOffsetCommitRequest_3(f, p):
+    transactional_id, p = get_cstring(f, p)
+    group_id, p = get_cstring(f, p)
+    producer_id, producer_epoch, generation_id_or_member_epoch = _unpack_qhi(f, p)
+    p += 14
+    member_id, p = get_cstring(f, p)
+    group_instance_id, p = get_cnstring(f, p)
+    n, p = get_ccount(f, p)
+    topics, p = get_items(f, p, n, _read_TxnOffsetCommitRequestTopic_3)
+    if f[p]: p = get_tags(f, p)[1]
+    else: p += 1
+    return _new(TxnOffsetCommitRequest, (transactional_id, group_id, producer_id, producer_epoch, generation_id_or_member_epoch, member_id, group_instance_id, topics)), p
 
 
 def _write_TxnOffsetCommitResponsePartition_0(o, m):
@@ -143,7 +170,7 @@ def _write_TxnOffsetCommitResponsePartition_0(o, m):
 
 
 def _write_TxnOffsetCommitResponseTopic_0(o, m):
-    name, partitions = m
+    name, _, partitions = m
     put_string(o, name)
     put_count(o, len(partitions))
     for i in partitions: _write_TxnOffsetCommitResponsePartition_0(o, i)
@@ -163,7 +190,7 @@ def _write_TxnOffsetCommitResponsePartition_1(o, m):
 
 
 def _write_TxnOffsetCommitResponseTopic_1(o, m):
-    name, partitions = m
+    name, _, partitions = m
     put_cstring(o, name)
     put_ccount(o, len(partitions))
     for i in partitions: _write_TxnOffsetCommitResponsePartition_1(o, i)
@@ -178,5 +205,21 @@ def _write_TxnOffsetCommitResponse_1(o, m):
     o.append(0)
 
 
-TXN_OFFSET_COMMIT_REQUEST = MessageCodec(TxnOffsetCommitRequest, 3, {0: _read_TxnOffsetCommitRequest_0, 1: _read_TxnOffsetCommitRequest_0, 2: _read_TxnOffsetCommitRequest_1, 3: _read_TxnOffsetCommitRequest_2, 4: _read_TxnOffsetCommitRequest_2, 5: _read_TxnOffsetCommitRequest_2}, {})
-TXN_OFFSET_COMMIT_RESPONSE = MessageCodec(TxnOffsetCommitResponse, 3, {}, {0: _write_TxnOffsetCommitResponse_0, 1: _write_TxnOffsetCommitResponse_0, 2: _write_TxnOffsetCommitResponse_0, 3: _write_TxnOffsetCommitResponse_1, 4: _write_TxnOffsetCommitResponse_1, 5: _write_TxnOffsetCommitResponse_1})
+def _write_TxnOffsetCommitResponseTopic_2(o, m):
+    _, topic_id, partitions = m
+    o += _pack_16s(topic_id)
+    put_ccount(o, len(partitions))
+    for i in partitions: _write_TxnOffsetCommitResponsePartition_1(o, i)
+    o.append(0)
+
+
+def _write_TxnOffsetCommitResponse_2(o, m):
+    throttle_time_ms, topics = m
+    o += _pack_i(throttle_time_ms)
+    put_ccount(o, len(topics))
+    for i in topics: _write_TxnOffsetCommitResponseTopic_2(o, i)
+    o.append(0)
+
+
+TXN_OFFSET_COMMIT_REQUEST = MessageCodec(TxnOffsetCommitRequest, 3, {0: _read_TxnOffsetCommitRequest_0, 1: _read_TxnOffsetCommitRequest_0, 2: _read_TxnOffsetCommitRequest_1, 3: _read_TxnOffsetCommitRequest_2, 4: _read_TxnOffsetCommitRequest_2, 5: _read_TxnOffsetCommitRequest_2, 6: _read_TxnOffsetCommitRequest_3}, {})
+TXN_OFFSET_COMMIT_RESPONSE = MessageCodec(TxnOffsetCommitResponse, 3, {}, {0: _write_TxnOffsetCommitResponse_0, 1: _write_TxnOffsetCommitResponse_0, 2: _write_TxnOffsetCommitResponse_0, 3: _write_TxnOffsetCommitResponse_1, 4: _write_TxnOffsetCommitResponse_1, 5: _write_TxnOffsetCommitResponse_1, 6: _write_TxnOffsetCommitResponse_2})

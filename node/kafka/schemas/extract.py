@@ -20,8 +20,8 @@ from typing import Any
 from penstock.node.kafka.schemas import layouts
 from penstock.node.kafka.schemas.layouts import FieldSpec, MessageSpec, VersionRange, snake
 
-VERSION = "4.3.1"
-SHA256 = "52501b7b47510c66f898871adaf6d2968ab7246561d44ced43643a8a587f0b36"
+VERSION = "4.4.0"
+SHA256 = "1ab07317eb6633241392449d329dbdc5d9251e6ffc4926860f42dd966e88bdf9"
 FETCH_TIMEOUT_S = 600
 HEAD = f"# Generated from kafka-clients {VERSION} by `make kafka-layouts`: do not edit. layouts.py explains the form.\n"
 _COPY = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy"

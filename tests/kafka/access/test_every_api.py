@@ -61,7 +61,7 @@ REQUESTS = {
     "AddPartitionsToTxn": asked(3, v3_and_below_transactional_id=NAME, v3_and_below_topics=[(NAME, [0])]),
     "AddOffsetsToTxn": asked(4, transactional_id=NAME, group_id=NAME),
     "EndTxn": asked(4, transactional_id=NAME),
-    "TxnOffsetCommit": asked(4, transactional_id=NAME, group_id=NAME, topics=[(NAME, [(0, 0, -1, "")])]),
+    "TxnOffsetCommit": asked(4, transactional_id=NAME, group_id=NAME, topics=[(NAME, NO_ID, [(0, 0, -1, "")])]),
     "DescribeAcls": asked(3, resource_type_filter=1, pattern_type_filter=1, operation=1, permission_type=1),
     "CreateAcls": asked(3, creations=[(2, "x", 3, "User:x", "*", 3, 3)]),
     "DeleteAcls": asked(3, filters=[(2, "none", 3, None, None, 1, 1)]),

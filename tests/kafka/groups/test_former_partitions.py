@@ -74,8 +74,8 @@ class Member:
             lambda answer: answer.error_code == OK,
         )
         producer = name | {"producer_id": started.producer_id, "producer_epoch": started.producer_epoch}
-        member = {"group_id": self.group, "member_id": self.id, "generation_id": self.number}
-        topics = [(self.topic, [(*one, -1, "") for one in offsets.items()])]
+        member = {"group_id": self.group, "member_id": self.id, "generation_id_or_member_epoch": self.number}
+        topics = [(self.topic, bytes(16), [(*one, -1, "") for one in offsets.items()])]
 
         def stage() -> list[int]:
             answer = self.call("TxnOffsetCommit", 5, topics=topics, **producer, **member)

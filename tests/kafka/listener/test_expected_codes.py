@@ -111,7 +111,7 @@ REQUESTS = {
     ),
     "AddOffsetsToTxn": AddOffsetsToTxnRequest("x", 7, 0, "g"),
     "TxnOffsetCommit": TxnOffsetCommitRequest(
-        "x", "g", 7, 0, topics=[TxnOffsetCommitRequestTopic("t", [TxnOffsetCommitRequestPartition(0, 0)])]
+        "x", "g", 7, 0, topics=[TxnOffsetCommitRequestTopic("t", partitions=[TxnOffsetCommitRequestPartition(0, 0)])]
     ),
     "EndTxn": EndTxnRequest("x", 7, 0, committed=True),
 }

@@ -72,7 +72,7 @@ class Program:
         return answers[0]
 
     def stage(self, offset: int, connection: int, version: int = 3, member_id: str = MEMBER) -> int:
-        topics = [TxnOffsetCommitRequestTopic("i", [TxnOffsetCommitRequestPartition(0, offset)])]
+        topics = [TxnOffsetCommitRequestTopic("i", partitions=[TxnOffsetCommitRequestPartition(0, offset)])]
         request = TxnOffsetCommitRequest("t", GROUP, *self.producer, GENERATION, member_id, None, topics)
         return self.ask("TxnOffsetCommit", version, request, connection).topics[0].partitions[0].error_code
 

@@ -245,4 +245,4 @@ if __name__ == "__main__":
     with RawClient(int(sys.argv[1])) as kafka:
         asking = Asker(kafka, lag_s=0.1)
         found = "".join(f"{one} -> {one.answer(asking)}\n" for kind in KINDS for one in kind())
-    ANSWERS.write_text(f"# What Apache Kafka 4.3.1 answers. Written by cases.py.\n{found}", encoding="utf-8")
+    ANSWERS.write_text(f"# What Apache Kafka 4.4.0 answers. Written by cases.py.\n{found}", encoding="utf-8")

@@ -148,7 +148,7 @@ def test_rule_20_a_member_that_has_dropped_its_id_sets_no_offset(asker: Asker, b
     with RawClient(int(broker.bootstrap.rpartition(":")[2])) as client:
         began = client.call("DescribeTransactions", transactional_ids=[name]).transaction_states[0]
         plain = {"generation_id_or_member_epoch": 3, "topics": [(name, NO_ID, [(0, 15, -1, "")])]}
-        staged = {"generation_id": 3, "topics": [(name, [(0, 0, -1, "")])], "transactional_id": name}
+        staged = plain | {"topics": [(name, NO_ID, [(0, 0, -1, "")])], "transactional_id": name}
         producer = {"producer_id": began.producer_id, "producer_epoch": began.producer_epoch}
         answers = [
             client.call("OffsetCommit", 8, group_id=name, **plain),

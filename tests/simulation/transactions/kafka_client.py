@@ -200,7 +200,7 @@ class KafkaProducer:
 
     def _stage(self, attempt: Attempt, offset: int) -> None:
         assert self.kept is not None
-        topics = [TxnOffsetCommitRequestTopic("i", [TxnOffsetCommitRequestPartition(0, offset)])]
+        topics = [TxnOffsetCommitRequestTopic("i", partitions=[TxnOffsetCommitRequestPartition(0, offset)])]
         request = TxnOffsetCommitRequest(self._name, GROUP, *self.kept, GENERATION, MEMBER, None, topics)
         self._ask("TxnOffsetCommit", request, partial(self._staged, attempt), GROUP_COORDINATOR)
 

@@ -304,7 +304,7 @@ async def test_offsets_in_the_transaction_of_a_static_member_that_was_replaced_a
         joined.append(await joining)
     client._services.image = stand.world.image
     former = joined[0]
-    topics = [TxnOffsetCommitRequestTopic("t", [TxnOffsetCommitRequestPartition(0, 5)])]
+    topics = [TxnOffsetCommitRequestTopic("t", partitions=[TxnOffsetCommitRequestPartition(0, 5)])]
     request = TxnOffsetCommitRequest("id", GROUP, 1, 0, former.generation_id, former.member_id, "i", topics)
     (answer,) = (await client.ask(txn_offset_commit, request, 5, "TxnOffsetCommit")).topics
     assert [one.error_code for one in answer.partitions] == [ErrorCode.FENCED_INSTANCE_ID]
