@@ -264,14 +264,22 @@ class SimulatedCluster:
         return SimChannel(self.world.network, _running_host(), target, options)
 
 
-def simulated(nodes=3, **limits):
-    """Decorate a test, `async` or not. Its first parameter gets a new `SimulatedCluster`; the others are pytest's."""
+def simulated(nodes=3, *, fixture=None, **limits):
+    """Decorate a test, `async` or not. Its first parameter gets a new `SimulatedCluster`; the others are pytest's.
+
+    `fixture` is an asynchronous generator that gets the cluster. An `async` test then gets what it yields instead.
+    """
 
     def decorate(test):
+        async def with_fixture(cluster, *arguments, **named):
+            async with contextlib.asynccontextmanager(fixture)(cluster) as value:
+                await test(value, *arguments, **named)
+
         @functools.wraps(test)
         def run(*arguments, **named):
             with SimulatedCluster(nodes, limits).running() as cluster:
-                if inspect.iscoroutine(result := test(cluster, *arguments, **named)):
+                result = (test if fixture is None else with_fixture)(cluster, *arguments, **named)
+                if inspect.iscoroutine(result):
                     cluster.run(result)
 
         signature = inspect.signature(test)

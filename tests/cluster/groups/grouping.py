@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from types import TracebackType
 from typing import Any, Self
 
@@ -61,7 +61,8 @@ class Nodes:
 
     def __init__(self, cluster: DevCluster) -> None:
         self.cluster = cluster
-        self.channels = {node.node_id: grpc.aio.insecure_channel(node.client) for node in cluster.plan.nodes}
+        self.addresses = {node.node_id: node.client for node in cluster.plan.nodes}
+        self.channels = {node_id: grpc.aio.insecure_channel(address) for node_id, address in self.addresses.items()}
         self.groups = {
             node_id: group_service_pb2_grpc.GroupServiceStub(channel) for node_id, channel in self.channels.items()
         }
@@ -125,6 +126,12 @@ class Nodes:
         request = pb.FetchOffsetsRequest(group_id=group_id)
         response = await persistently(lambda: self.any.FetchOffsets(request, timeout=TIMEOUT_S))
         return {(one.topic, one.partition): one.committed.offset for one in response.offsets}
+
+
+async def connected(cluster: Any) -> AsyncIterator[Nodes]:
+    """The fixture of a simulated test that takes `Nodes`."""
+    async with Nodes(cluster) as nodes:
+        yield nodes
 
 
 def results_of(results: Any) -> list[Reason | None]:

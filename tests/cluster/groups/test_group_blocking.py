@@ -1,4 +1,4 @@
-"""The blocking consumer in groups on real nodes: in the application's thread what it hands out and tells."""
+"""The blocking consumer in groups on a real node: in the application's thread what it hands out and tells."""
 
 import asyncio
 import threading
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def boot(calm_cluster: DevCluster) -> str:
-    return calm_cluster.bootstrap
+def boot(node: DevCluster) -> str:
+    return node.bootstrap
 
 
 class Blocked:

@@ -1,4 +1,4 @@
-"""Consumers in groups on real nodes: sharing, rebalances that interrupt nobody else, commits, fencing, coordinators."""
+"""Consumers in groups: sharing, rebalances that interrupt nobody else, commits, fencing, coordinators."""
 
 import asyncio
 import contextlib
@@ -34,12 +34,13 @@ from tests.cluster.groups.group_consuming import (
     topic,
 )
 from tests.names import new_name
+from tests.simulation.scripted import SimulatedCluster, simulated
 from tests.waiting import until
 
 
 @pytest.fixture(scope="module")
-def boot(calm_cluster: DevCluster) -> str:
-    return calm_cluster.bootstrap
+def boot(node: DevCluster) -> str:
+    return node.bootstrap
 
 
 async def test_members_share_and_what_stays_is_not_interrupted(boot: str) -> None:
@@ -66,7 +67,9 @@ async def test_members_share_and_what_stays_is_not_interrupted(boot: str) -> Non
     assert heard.events[-1] == ("revoked", {0, 1, 2, 3})
 
 
-async def test_auto_commit_is_of_what_was_asked_past_and_of_nothing_else(boot: str) -> None:
+@simulated()
+async def test_auto_commit_is_of_what_was_asked_past_and_of_nothing_else(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1, records=10), new_group()
     place = TopicPartition(name, 0)
     async with Consumer(boot, group=group, topics=name) as consumer:
@@ -84,7 +87,9 @@ async def test_auto_commit_is_of_what_was_asked_past_and_of_nothing_else(boot: s
         assert (await read(consumer, 1))[0].offset == 7
 
 
-async def test_commits_of_ones_own_in_order_and_of_given_offsets(boot: str) -> None:
+@simulated()
+async def test_commits_of_ones_own_in_order_and_of_given_offsets(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 2, records=10), new_group()
     p0, p1 = TopicPartition(name, 0), TopicPartition(name, 1)
     async with Consumer(boot, group=group, topics=name, auto_commit=False) as consumer:
@@ -106,7 +111,9 @@ async def test_commits_of_ones_own_in_order_and_of_given_offsets(boot: str) -> N
         assert {(record.partition, record.offset) for record in await read(consumer, 11)} >= {(0, 5), (1, 4)}
 
 
-async def test_a_revocation_lets_what_is_in_hand_finish_and_be_committed(boot: str) -> None:
+@simulated()
+async def test_a_revocation_lets_what_is_in_hand_finish_and_be_committed(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 2, records=1), new_group()
     async with Consumer(boot, group=group, topics=name) as first:
         fetcher = first._runtime.fetcher
@@ -122,7 +129,11 @@ async def test_a_revocation_lets_what_is_in_hand_finish_and_be_committed(boot: s
             assert record.offset == 1  # nothing is repeated
 
 
-async def test_offsets_committed_when_a_partition_is_revoked_are_where_the_next_owner_begins(boot: str) -> None:
+@simulated()
+async def test_offsets_committed_when_a_partition_is_revoked_are_where_the_next_owner_begins(
+    cluster: SimulatedCluster,
+) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 2, records=10), new_group()
 
     class Commits(RebalanceListener):
@@ -187,7 +198,8 @@ def _take_over(boot: str, group: str, name: str, done: threading.Event) -> None:
 
 
 @pytest.mark.own_cluster
-async def test_the_death_of_the_coordinator_costs_no_rebalance(boot: str, calm_cluster: DevCluster) -> None:
+async def test_the_death_of_the_coordinator_costs_no_rebalance(calm_cluster: DevCluster) -> None:
+    boot = calm_cluster.bootstrap
     name, group = await topic(boot, 2, records=1), new_group()
     heard = Heard()
     async with Consumer(boot, group=group, topics=name, listener=heard) as consumer:
@@ -197,15 +209,11 @@ async def test_the_death_of_the_coordinator_costs_no_rebalance(boot: str, calm_c
         port = int(str(consumer._runtime.group._coordinator.known).rpartition(":")[2])
         (node_id,) = [node for node in calm_cluster.node_ids if port in _ports(calm_cluster, node)]
         calm_cluster.kill(node_id)
-        try:
-            await consumer.commit({TopicPartition(name, 0): 1})
-            await consume_until(lambda: consumer.group_member == member, consumer)
-            await produce(boot, name, 2, records=1)
-            assert {record.offset for record in await read(consumer, 2)} == {1}
-            await consumer.commit()
-        finally:
-            calm_cluster.start()
-            await asyncio.to_thread(calm_cluster.wait_serving)
+        await consumer.commit({TopicPartition(name, 0): 1})
+        await consume_until(lambda: consumer.group_member == member, consumer)
+        await produce(boot, name, 2, records=1)
+        assert {record.offset for record in await read(consumer, 2)} == {1}
+        await consumer.commit()
         assert heard.events == [("assigned", {0, 1})]
         assert consumer.group_member == member
 
@@ -214,7 +222,9 @@ def _ports(cluster: DevCluster, node_id: int) -> list[int]:
     return [node.client_port for node in cluster.plan.nodes if node.node_id == node_id]
 
 
-async def test_a_static_member_that_comes_back_has_its_partitions_and_nobody_notices(boot: str) -> None:
+@simulated()
+async def test_a_static_member_that_comes_back_has_its_partitions_and_nobody_notices(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 4, records=1), new_group()
     heard = Heard()
     async with Consumer(boot, group=group, topics=name, listener=heard) as other:
@@ -231,7 +241,9 @@ async def test_a_static_member_that_comes_back_has_its_partitions_and_nobody_not
         assert heard.events == seen
 
 
-async def test_subscribing_to_a_missing_topic_is_told(boot: str) -> None:
+@simulated()
+async def test_subscribing_to_a_missing_topic_is_told(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     missing = new_name("topic")
     async with Consumer(boot, group=new_group(), topics=missing) as consumer:
         with pytest.raises(UnknownTopicError, match=missing):
@@ -244,7 +256,11 @@ async def test_subscribing_to_a_missing_topic_is_told(boot: str) -> None:
         assert [record.value for record in records] == [b"0"]
 
 
-async def test_topics_of_a_pattern_and_added_partitions_are_picked_up_from_their_beginning(boot: str) -> None:
+@simulated()
+async def test_topics_of_a_pattern_and_added_partitions_are_picked_up_from_their_beginning(
+    cluster: SimulatedCluster,
+) -> None:
+    boot = cluster.bootstrap
     stem = new_name("of-pattern")
     await topic(boot, 1, records=1, name=f"{stem}-a")
     async with Consumer(boot, group=new_group(), pattern=f"{stem}-.*", start="latest") as consumer:
@@ -263,7 +279,9 @@ async def test_topics_of_a_pattern_and_added_partitions_are_picked_up_from_their
         assert [(record.partition, record.offset) for record in await read(consumer, 1)] == [(1, 0)]
 
 
-async def test_latest_is_committed_at_once_and_error_asks_for_a_seek(boot: str) -> None:
+@simulated()
+async def test_latest_is_committed_at_once_and_error_asks_for_a_seek(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1, records=5), new_group()
     place = TopicPartition(name, 0)
     async with Consumer(boot, group=group, topics=name, start="latest", auto_commit=False) as consumer:
@@ -278,7 +296,9 @@ async def test_latest_is_committed_at_once_and_error_asks_for_a_seek(boot: str) 
         assert (await read(consumer, 1))[0].offset == 2
 
 
-async def test_pause_and_seek_outlast_a_rebalance(boot: str) -> None:
+@simulated()
+async def test_pause_and_seek_outlast_a_rebalance(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 2, records=5), new_group()
     async with Consumer(boot, group=group, topics=name) as consumer:
         await read(consumer, 10)
@@ -294,7 +314,9 @@ async def test_pause_and_seek_outlast_a_rebalance(boot: str) -> None:
             assert (await read(consumer, 1))[0].offset == 3
 
 
-async def test_what_cannot_be_done_in_a_group_or_without_one_is_told(boot: str) -> None:
+@simulated()
+async def test_what_cannot_be_done_in_a_group_or_without_one_is_told(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     with pytest.raises(InvalidRequestError, match="group"):
         Consumer(boot, group="")
     with pytest.raises(InvalidRequestError, match="in a group only"):
@@ -311,7 +333,9 @@ async def test_what_cannot_be_done_in_a_group_or_without_one_is_told(boot: str) 
             await consumer.commit()
 
 
-async def test_subscribing_anew_changes_what_is_read(boot: str) -> None:
+@simulated()
+async def test_subscribing_anew_changes_what_is_read(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     one, two = await topic(boot, 1, records=1), await topic(boot, 1, records=1)
     async with Consumer(boot, group=new_group(), topics=one) as consumer:
         assert (await read(consumer, 1))[0].topic == one

@@ -1,4 +1,4 @@
-"""On real nodes: a stop or a rebalance leaves a backlog alone, and the next owner repeats and skips nothing."""
+"""A stop or a rebalance leaves a backlog alone, and the next owner repeats and skips nothing."""
 
 import asyncio
 from contextlib import nullcontext
@@ -8,6 +8,7 @@ import pytest
 from penstock.cli import run
 from penstock.client import Admin, CommitPoint, Consumer, HandlerError, Producer, RebalanceListener, TopicPartition
 from tests.names import new_name
+from tests.simulation.scripted import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -54,18 +55,25 @@ class Backlog:
         return (await consumer.committed([self.partition]))[self.partition]
 
 
-@pytest.fixture
-async def backlog(calm_cluster, monkeypatch):
+@pytest.fixture(autouse=True)
+def _no_time_for_gaps(monkeypatch):
     # With 0, the millisecond of the stop would count.
     monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", -1)
-    made = Backlog(calm_cluster.bootstrap)
+
+
+async def filled(cluster):
+    made = Backlog(cluster.bootstrap)
     async with Admin(made.boot) as admin, Producer(made.boot) as producer:
         await admin.create_topic(made.name, partitions=1)
         for offset in range(RECORDS):
             await producer.send(made.name, b"", key=b"%d" % offset if offset % 2 else b"busy")
-    return made
+    yield made
 
 
+with_backlog = simulated(nodes=1, fixture=filled)
+
+
+@with_backlog
 async def test_after_a_stop_the_next_member_does_only_the_rest(backlog):
     async with backlog.member() as first:
         await backlog.stop_midway(first)
@@ -75,6 +83,7 @@ async def test_after_a_stop_the_next_member_does_only_the_rest(backlog):
 
 
 @pytest.mark.parametrize(("asker", "step"), [("admin", 2), ("consumer", 1)])
+@with_backlog
 async def test_a_question_after_a_stop_counts_for_the_next_member_unless_an_admin_asks(backlog, asker, step):
     async with backlog.member() as first, Admin(backlog.boot) as admin:
         await backlog.stop_midway(first)
@@ -84,6 +93,7 @@ async def test_a_question_after_a_stop_counts_for_the_next_member_unless_an_admi
 
 
 @pytest.mark.parametrize("asker", ["admin", "consumer"])
+@with_backlog
 async def test_a_job_that_asks_for_the_end_before_it_joins_gets_all_records(backlog, asker):
     async with backlog.member() as first:
         await backlog.stop_midway(first)
@@ -93,16 +103,21 @@ async def test_a_job_that_asks_for_the_end_before_it_joins_gets_all_records(back
         assert await backlog.rest(job) == list(range(2, RECORDS))
 
 
+@with_backlog
 async def test_a_failure_removes_the_list_of_an_earlier_stop(backlog):
+    async def fail(_):
+        raise ConnectionError
+
     async with backlog.member() as first:
         await backlog.stop_midway(first)
     async with backlog.member() as second:
         with pytest.raises(HandlerError):
-            await second.process(lambda _: 1 / 0)
+            await second.process(fail)
         assert (await backlog.committed(second))[:3:2] == (2, "")
 
 
 @pytest.mark.parametrize("how", ["lag", "position", "committed", "group_lag", "group_offsets", "another member"])
+@with_backlog
 async def test_a_job_that_counts_its_records_gets_them_all(backlog, how):
     async def lag_of(consumer):
         await until(consumer.assignment)
@@ -129,6 +144,7 @@ async def test_a_job_that_counts_its_records_gets_them_all(backlog, how):
         assert len(await backlog.rest(job)) == count == RECORDS - 2
 
 
+@with_backlog
 async def test_a_job_that_waits_for_the_last_record_gets_it(backlog):
     async with Producer(backlog.boot) as producer:
         await producer.send(backlog.name, b"", key=b"the end")
@@ -150,6 +166,7 @@ async def test_a_job_that_waits_for_the_last_record_gets_it(backlog):
     assert sorted(offsets) == [*range(2, RECORDS, 2), RECORDS]
 
 
+@with_backlog
 async def test_a_replay_from_the_start_of_the_log_gets_all_records(backlog):
     """The command `group seek` of 0.19 commits nothing for an offset that stays."""
     async with backlog.member() as first:
@@ -164,15 +181,20 @@ async def test_a_replay_from_the_start_of_the_log_gets_all_records(backlog):
         assert await backlog.rest(second) == list(range(RECORDS))
 
 
+@with_backlog
 async def test_a_member_passes_on_the_finished_records_that_it_has_not_reached(backlog):
+    async def stop(_):
+        second.stop()
+
     async with backlog.member() as first:
         await backlog.stop_midway(first)
     async with backlog.member() as second:
-        assert (await second.process(lambda _: second.stop(), max_in_flight=2)).processed == 1
+        assert (await second.process(stop, max_in_flight=2)).processed == 1
     async with backlog.member() as third:
         assert await backlog.rest(third) == list(range(4, RECORDS, 2))
 
 
+@with_backlog
 async def test_after_a_revocation_the_next_member_does_only_the_rest(backlog):
     async with backlog.member() as first, Admin(backlog.boot) as admin:
         running = asyncio.create_task(first.process(backlog.handle))
@@ -188,6 +210,7 @@ async def test_after_a_revocation_the_next_member_does_only_the_rest(backlog):
         await running
 
 
+@with_backlog
 async def test_a_listener_that_a_close_calls_sees_the_commit_of_a_revocation(backlog, monkeypatch):
     class Committing(RebalanceListener):
         async def on_revoked(self, partitions):
@@ -220,6 +243,7 @@ async def test_a_listener_that_a_close_calls_sees_the_commit_of_a_revocation(bac
 
 
 @pytest.mark.parametrize("how", ["seek", "commit", "commit again", "reset", "put back", "command", "copy"])
+@with_backlog
 async def test_all_records_come_again_when_somebody_asks_for_them(backlog, how):
     async with backlog.member() as first, Admin(backlog.boot) as admin:
         await backlog.stop_midway(first)
@@ -232,7 +256,7 @@ async def test_all_records_come_again_when_somebody_asks_for_them(backlog, how):
         await first.close()
         group = f"{backlog.name}-copy" if how == "copy" else backlog.name
         if how == "command":
-            assert await asyncio.to_thread(run, ("group", "seek", group, "--to", "2", "-b", backlog.boot)) == 0
+            assert run(("group", "seek", group, "--to", "2", "-b", backlog.boot)) == 0
         elif how in {"reset", "put back", "copy"}:
             point = CommitPoint(2, metadata="" if how == "reset" else noted.metadata)
             await admin.alter_offsets(group, {backlog.partition: point})
@@ -241,6 +265,7 @@ async def test_all_records_come_again_when_somebody_asks_for_them(backlog, how):
         assert await backlog.rest(second) == list(range(2, RECORDS))
 
 
+@with_backlog
 async def test_a_poll_gets_all_records_from_the_committed_offset_on(backlog):
     async with backlog.member() as first:
         await backlog.stop_midway(first)
@@ -249,6 +274,7 @@ async def test_a_poll_gets_all_records_from_the_committed_offset_on(backlog):
 
 
 @pytest.mark.parametrize(("metadata", "fails"), [("", True), ("mine", True), ("mine", False)])
+@with_backlog
 async def test_no_list_follows_a_failure_or_replaces_the_metadata_of_the_application(backlog, metadata, fails):
     async def handle(record):
         if record.offset == 2:

@@ -1,4 +1,4 @@
-"""What listeners of consumers in groups hear and may ask, on real nodes."""
+"""What listeners of consumers in groups hear and may ask."""
 
 import asyncio
 import logging
@@ -10,19 +10,16 @@ from penstock.client import (
     Consumer,
     TopicPartition,
 )
-from penstock.client.local.cluster import DevCluster
 from tests.cluster.groups.group_consuming import Heard, Knows, consume_until, new_group, read, topic
+from tests.simulation.scripted import SimulatedCluster, simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(scope="module")
-def boot(calm_cluster: DevCluster) -> str:
-    return calm_cluster.bootstrap
-
-
-async def test_of_what_was_given_up_before_it_was_told_the_listener_hears_nothing(boot: str) -> None:
+@simulated()
+async def test_of_what_was_given_up_before_it_was_told_the_listener_hears_nothing(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 4), new_group()
     heard = Heard()
     async with Consumer(boot, group=group, topics=name, listener=heard) as first:
@@ -35,7 +32,9 @@ async def test_of_what_was_given_up_before_it_was_told_the_listener_hears_nothin
             assert heard.events == [("assigned", {partition for _, partition in first.assignment()})]
 
 
-async def test_the_position_of_what_is_given_up_is_known_until_it_is(boot: str) -> None:
+@simulated()
+async def test_the_position_of_what_is_given_up_is_known_until_it_is(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 2, records=10), new_group()
     knows = Knows(lambda place: first.position(place))  # noqa: PLW0108  it is not there yet
     async with Consumer(boot, group=group, topics=name, listener=knows, auto_commit=False) as first:
@@ -47,7 +46,9 @@ async def test_the_position_of_what_is_given_up_is_known_until_it_is(boot: str) 
             assert knows.positions == {TopicPartition(name, revoked): given[revoked]}
 
 
-async def test_what_is_not_given_up_after_all_is_as_it_was(boot: str) -> None:
+@simulated()
+async def test_what_is_not_given_up_after_all_is_as_it_was(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 2, records=10), new_group()
     places = {TopicPartition(name, partition) for partition in range(2)}
     heard = Heard()
@@ -65,9 +66,11 @@ async def test_what_is_not_given_up_after_all_is_as_it_was(boot: str) -> None:
         assert heard.events == [("assigned", {0, 1})]
 
 
+@simulated()
 async def test_who_waits_for_an_instance_that_is_in_use_says_so_once(
-    boot: str, caplog: pytest.LogCaptureFixture
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1), new_group()
     caplog.set_level(logging.DEBUG, "penstock.client")
 

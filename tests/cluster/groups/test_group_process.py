@@ -1,4 +1,4 @@
-"""process() in groups on real nodes: commits, rebalances while handlers run, crashes, dead letters, deduplication."""
+"""process() in groups: commits, rebalances while handlers run, crashes, dead letters, deduplication."""
 
 import asyncio
 import itertools
@@ -26,6 +26,7 @@ from penstock.client.consumer.consumer import Offsets
 from penstock.client.consumer.processing.policies import PREFIX
 from penstock.client.local.cluster import DevCluster
 from tests.names import new_name
+from tests.simulation.scripted import SimulatedCluster, simulated
 from tests.waiting import until
 
 GUIDE = Path(__file__).parents[3] / "docs" / "delivery.md"
@@ -35,8 +36,8 @@ EXAMPLES = [example for example in ALL_EXAMPLES if "group=" in example]
 
 
 @pytest.fixture(scope="module")
-def boot(calm_cluster: DevCluster) -> str:
-    return calm_cluster.bootstrap
+def boot(node: DevCluster) -> str:
+    return node.bootstrap
 
 
 async def topic(boot: str, partitions: int = 1, records: int = 0) -> str:
@@ -88,7 +89,9 @@ async def test_what_was_processed_is_committed_and_the_next_begins_there(boot: s
     assert await committed(boot, group, name, 2) == [50, 50]
 
 
-async def test_auto_commit_does_not_commit_what_process_left_undone(boot: str) -> None:
+@simulated()
+async def test_auto_commit_does_not_commit_what_process_left_undone(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1, records=10), new_group()
     async with Consumer(boot, group=group, topics=name, auto_commit_interval_ms=10) as consumer:
 
@@ -104,7 +107,9 @@ async def test_auto_commit_does_not_commit_what_process_left_undone(boot: str) -
     assert await committed(boot, group, name) == [4]
 
 
-async def test_it_polls_and_commits_by_the_methods_of_a_subclass(boot: str) -> None:
+@simulated()
+async def test_it_polls_and_commits_by_the_methods_of_a_subclass(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1, records=2), new_group()
     polled: list[int] = []
     commits: list[Offsets | None] = []
@@ -131,8 +136,10 @@ async def test_it_polls_and_commits_by_the_methods_of_a_subclass(boot: str) -> N
     assert await committed(boot, group, name) == [2]
 
 
-async def test_nobody_goes_on_iterating_meanwhile(boot: str) -> None:
+@simulated()
+async def test_nobody_goes_on_iterating_meanwhile(cluster: SimulatedCluster) -> None:
     """What he took would lie below what process() commits."""
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1, records=3), new_group()
     entered, leave = asyncio.Event(), asyncio.Event()
     async with Consumer(boot, group=group, topics=name) as consumer:
@@ -161,7 +168,9 @@ class Moves(RebalanceListener):
         self.revoked += partitions
 
 
-async def test_a_rebalance_waits_for_the_handlers_in_flight_and_repeats_none(boot: str) -> None:
+@simulated()
+async def test_a_rebalance_waits_for_the_handlers_in_flight_and_repeats_none(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 4, records=5), new_group()
     moves = Moves()
     done: list[tuple[int, int]] = []
@@ -198,7 +207,9 @@ async def test_a_rebalance_waits_for_the_handlers_in_flight_and_repeats_none(boo
     assert await committed(boot, group, name, 4) == [10, 10, 10, 10]
 
 
-async def test_who_is_fenced_has_its_handlers_cancelled_and_commits_nothing(boot: str) -> None:
+@simulated()
+async def test_who_is_fenced_has_its_handlers_cancelled_and_commits_nothing(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, group = await topic(boot, 1, records=1), new_group()
     taken = asyncio.Event()
     cancelled = asyncio.Event()
@@ -238,7 +249,9 @@ async def silence(consumer: Consumer) -> None:
         group._watchdog.close()
 
 
-async def test_a_dead_letter_and_its_record_behind_a_retry(boot: str) -> None:
+@simulated()
+async def test_a_dead_letter_and_its_record_behind_a_retry(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, dead, group = await topic(boot, 1, records=5), await topic(boot), new_group()
     seen: list[int] = []
     async with Consumer(boot, group=group, topics=name) as consumer:

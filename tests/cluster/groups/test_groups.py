@@ -1,32 +1,42 @@
-"""Consumer groups on real nodes: membership, offsets, what operators ask, and every kind of bad input."""
+"""Consumer groups by the stub: membership, offsets, what operators ask, and every kind of bad input."""
 
 import asyncio
 import contextlib
-import signal
-import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import grpc
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
+from penstock.client.clock import SystemClock
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import common_pb2, topic_service_pb2, topic_service_pb2_grpc
 from penstock.v1 import consumer_service_pb2 as consumer
 from penstock.v1 import group_service_pb2 as pb
-from tests.cluster.groups.grouping import TIMEOUT_S, Member, Nodes, failure_of, persistently, reason_of, results_of
+from tests.cluster.groups.grouping import (
+    TIMEOUT_S,
+    Member,
+    Nodes,
+    connected,
+    failure_of,
+    persistently,
+    reason_of,
+    results_of,
+)
+from tests.simulation.scripted import SimulatedCluster, simulated
 from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
 ZERO = bytes(16)
+with_simulated_nodes = simulated(fixture=connected)
 
 
 @pytest.fixture
-async def nodes(calm_cluster: DevCluster) -> AsyncIterator[Nodes]:
-    async with Nodes(calm_cluster) as nodes:
+async def nodes(node: DevCluster) -> AsyncIterator[Nodes]:
+    async with Nodes(node) as nodes:
         yield nodes
 
 
@@ -73,6 +83,7 @@ async def test_members_share_partitions_commit_on_their_streams_and_go_on_where_
             assert described.group.state == pb.GROUP_STATE_STABLE
 
 
+@with_simulated_nodes
 async def test_a_silent_member_is_removed_and_told_why(nodes: Nodes) -> None:
     topic = await nodes.topic()
     silent = Member(nodes, "silent", "quiet", [topic.name], session_timeout=Duration(seconds=1))
@@ -86,6 +97,7 @@ async def test_a_silent_member_is_removed_and_told_why(nodes: Nodes) -> None:
         assert await reason_of(stub.Heartbeat(beat, timeout=TIMEOUT_S)) is Reason.UNKNOWN_MEMBER
 
 
+@with_simulated_nodes
 async def test_join_and_heartbeat_elsewhere_say_where_the_coordinator_is(nodes: Nodes) -> None:
     place = await nodes.coordinator("elsewhere")
     stub = nodes.away_from(place)
@@ -93,8 +105,8 @@ async def test_join_and_heartbeat_elsewhere_say_where_the_coordinator_is(nodes: 
         stub.Heartbeat(pb.HeartbeatRequest(group_id="elsewhere", member_id="m"), timeout=TIMEOUT_S)
     )
     assert error.reason is Reason.NOT_COORDINATOR
-    port = next(node.client_port for node in nodes.cluster.plan.nodes if node.node_id == place)
-    assert (error.metadata["coordinator"], error.metadata["port"]) == (str(place), str(port))
+    port = nodes.addresses[place].rpartition(":")[2]
+    assert (error.metadata["coordinator"], error.metadata["port"]) == (str(place), port)
     stream = stub.Join()
     await stream.write(pb.JoinRequest(start=pb.JoinStart(group_id="elsewhere", member_id="m")))
     assert await reason_of(stream.read()) is Reason.NOT_COORDINATOR
@@ -103,6 +115,7 @@ async def test_join_and_heartbeat_elsewhere_say_where_the_coordinator_is(nodes: 
 # ---- commits
 
 
+@with_simulated_nodes
 async def test_rule_20_commits_from_the_past_are_refused_each_with_its_reason(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2, records=9)
     first, second = (topic.topic_id, 0), (topic.topic_id, 1)
@@ -133,6 +146,7 @@ async def test_rule_20_commits_from_the_past_are_refused_each_with_its_reason(no
     assert (await nodes.fetch("fenced"))[topic.name, kept[1]] == 0
 
 
+@with_simulated_nodes
 async def test_commits_without_members_make_the_group_on_any_node(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=3, records=9)
     stub = nodes.away_from(await nodes.coordinator("alone"))
@@ -148,12 +162,13 @@ async def test_commits_without_members_make_the_group_on_any_node(nodes: Nodes) 
     committed = found.committed
     assert (found.topic, found.partition, committed.offset, committed.metadata) == (topic.name, 0, 9, "m")
     assert (committed.leader_epoch, committed.member_id, committed.generation) == (0, "", 0)
-    assert abs(committed.commit_time_ms - time.time() * 1000) < TIMEOUT_S * 1000
+    assert abs(committed.commit_time_ms - SystemClock().wall_ms()) < TIMEOUT_S * 1000
     assert await nodes.fetch("alone") == {(topic.name, 0): 9, (topic.name, 1): 0}
     (group,) = [one for one in (await stub.ListGroups(pb.ListGroupsRequest())).groups if one.group_id == "alone"]
     assert (group.state, group.members) == (pb.GROUP_STATE_EMPTY, 0)
 
 
+@with_simulated_nodes
 async def test_each_bad_offset_of_a_commit_has_its_own_error(nodes: Nodes) -> None:
     topic = await nodes.topic(records=3)
     request = pb.CommitOffsetsRequest(group_id="careless")
@@ -186,6 +201,7 @@ async def test_each_bad_offset_of_a_commit_has_its_own_error(nodes: Nodes) -> No
         assert results_of(response.results) == [reason], (offset, len(metadata))
 
 
+@with_simulated_nodes
 async def test_what_makes_a_whole_request_senseless_is_its_error(nodes: Nodes) -> None:
     topic = await nodes.topic()
     any_ = nodes.any
@@ -208,6 +224,7 @@ async def test_what_makes_a_whole_request_senseless_is_its_error(nodes: Nodes) -
         assert await reason_of(call) is reason
 
 
+@with_simulated_nodes
 async def test_a_subscription_to_a_missing_topic_or_by_a_bad_pattern_is_refused(nodes: Nodes) -> None:
     missing = Member(nodes, "wishful", "m", ["no-such-topic"])
     with pytest.raises(Exception, match="no-such-topic") as caught:
@@ -228,6 +245,7 @@ async def test_a_subscription_to_a_missing_topic_or_by_a_bad_pattern_is_refused(
 # ---- operators
 
 
+@with_simulated_nodes
 async def test_offsets_of_a_group_without_members_are_moved(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2, records=10)
     await nodes.commit("moved", {(topic.topic_id, 0): 5})
@@ -259,6 +277,7 @@ async def test_offsets_of_a_group_without_members_are_moved(nodes: Nodes) -> Non
         assert await reason_of(nodes.any.DeleteGroup(deletion)) is Reason.GROUP_NOT_EMPTY
 
 
+@with_simulated_nodes
 async def test_a_previewed_move_happens_once_however_often_and_late_it_arrives(nodes: Nodes) -> None:
     topic, other = sorted([await nodes.topic(partitions=1, records=10) for _ in range(2)], key=lambda one: one.name)
     first, second = (topic.topic_id, 0), (other.topic_id, 0)
@@ -292,6 +311,7 @@ async def test_a_previewed_move_happens_once_however_often_and_late_it_arrives(n
     assert await reason_of(send(move)) is Reason.INVALID_ARGUMENT
 
 
+@with_simulated_nodes
 async def test_lag_in_offsets_and_seconds_for_a_group_without_members(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2, records=10)
     await nodes.commit("behind", {(topic.topic_id, 0): 4, (topic.topic_id, 1): 0})
@@ -306,6 +326,7 @@ async def test_lag_in_offsets_and_seconds_for_a_group_without_members(nodes: Nod
     assert not any(one.HasField("lag") or one.HasField("log_end_offset") for one in plain.partitions)
 
 
+@with_simulated_nodes
 async def test_a_deleted_group_leaves_no_offsets_to_its_successor(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2, records=5)
     await nodes.commit("again", {(topic.topic_id, 0): 5, (topic.topic_id, 1): 0})
@@ -319,6 +340,7 @@ async def test_a_deleted_group_leaves_no_offsets_to_its_successor(nodes: Nodes) 
     assert await nodes.fetch("again") == {(topic.name, 1): 0}
 
 
+@with_simulated_nodes
 async def test_the_history_tells_commits_and_rebalances_and_pages_backwards(nodes: Nodes) -> None:
     topic = await nodes.topic(records=5)
     where = (topic.topic_id, 0)
@@ -344,13 +366,14 @@ async def test_the_history_tells_commits_and_rebalances_and_pages_backwards(node
 
 
 def _told(event: pb.GroupEvent) -> str:
-    assert abs(event.time_ms - time.time() * 1000) < TIMEOUT_S * 1000
+    assert abs(event.time_ms - SystemClock().wall_ms()) < TIMEOUT_S * 1000
     if event.WhichOneof("event") == "rebalanced":
         return f"generation {event.rebalanced.generation}: {event.rebalanced.cause}"
     one = event.committed
     return f"{one.offset} by {one.member_id}/{one.client_id}: {one.generation}"
 
 
+@with_simulated_nodes
 async def test_groups_are_listed_by_page_and_state(nodes: Nodes) -> None:
     topic = await nodes.topic()
     wanted = {"listed-1", "listed-2", "listed-3"}
@@ -374,6 +397,7 @@ async def _empty_groups(nodes: Nodes) -> list[str]:
     return names
 
 
+@with_simulated_nodes
 async def test_an_offset_is_found_with_its_time(nodes: Nodes) -> None:
     topic = await nodes.topic(records=4)
     (leader,) = [info.leader for info in topic.partitions]
@@ -387,7 +411,7 @@ async def test_an_offset_is_found_with_its_time(nodes: Nodes) -> None:
 
     found = (await find(2)).found
     assert found.offset == 2
-    assert abs(found.timestamp_ms - time.time() * 1000) < TIMEOUT_S * 1000
+    assert abs(found.timestamp_ms - SystemClock().wall_ms()) < TIMEOUT_S * 1000
     end = (await find(4)).found
     assert (end.offset, end.HasField("timestamp_ms")) == (4, False)
     assert results_of([await find(5)]) == [Reason.OFFSET_ABOVE_END]
@@ -397,7 +421,7 @@ async def test_an_offset_is_found_with_its_time(nodes: Nodes) -> None:
 # ---- coordinators that go
 
 
-@pytest.mark.own_cluster
+@with_simulated_nodes
 async def test_the_death_of_a_coordinator_causes_no_rebalance(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2, records=9)
     one, other = (Member(nodes, "lasting", name, [topic.name]) for name in ("one", "other"))
@@ -412,24 +436,20 @@ async def test_the_death_of_a_coordinator_causes_no_rebalance(nodes: Nodes) -> N
         assert await nodes.commit("lasting", {(topic.topic_id, index): offset}, sequence=5, **who) == [None]
         place = await nodes.coordinator("lasting")
         nodes.cluster.kill(place)
-        try:
-            nodes.any = nodes.away_from(place)
-            await one.acknowledges()
-            await other.acknowledges()
-            assert (one.share, other.share) == shares
-            assert (one.generation, other.generation) == (generation, generation)
-            assert await nodes.coordinator("lasting") != place
-            assert await nodes.fetch("lasting") == {(topic.name, index): offset}
-            late = await nodes.commit("lasting", {(topic.topic_id, index): 0}, sequence=4, **who)
-            assert late == [Reason.STALE_COMMIT]  # the next coordinator knows it too
-            described = await nodes.any.DescribeGroup(pb.DescribeGroupRequest(group_id="lasting"), timeout=TIMEOUT_S)
-            assert described.group.generation == generation
-        finally:
-            nodes.cluster.start([place])
-            nodes.cluster.wait_serving([place])
+        nodes.any = nodes.away_from(place)
+        await one.acknowledges()
+        await other.acknowledges()
+        assert (one.share, other.share) == shares
+        assert (one.generation, other.generation) == (generation, generation)
+        assert await nodes.coordinator("lasting") != place
+        assert await nodes.fetch("lasting") == {(topic.name, index): offset}
+        late = await nodes.commit("lasting", {(topic.topic_id, index): 0}, sequence=4, **who)
+        assert late == [Reason.STALE_COMMIT]  # the next coordinator knows it too
+        described = await nodes.any.DescribeGroup(pb.DescribeGroupRequest(group_id="lasting"), timeout=TIMEOUT_S)
+        assert described.group.generation == generation
 
 
-@pytest.mark.own_cluster
+@with_simulated_nodes
 async def test_a_node_that_stops_sends_its_members_to_the_next_coordinator(nodes: Nodes) -> None:
     topic = await nodes.topic()
     await nodes.commit("sent-on", {(topic.topic_id, 0): 0})  # waits until the group has a coordinator
@@ -441,15 +461,10 @@ async def test_a_node_that_stops_sends_its_members_to_the_next_coordinator(nodes
     response = await stream.read()
     assert isinstance(response, pb.JoinResponse)
     assert response.WhichOneof("response") == "joined"
-    nodes.cluster.signal(place, signal.SIGTERM)
-    try:
-        error = await failure_of(_to_its_end(stream))
-        assert error.outcome is Outcome.RETRIABLE, error
-        assert error.reason in {Reason.NOT_COORDINATOR, Reason.LEADER_NOT_AVAILABLE}
-    finally:
-        nodes.cluster.stop([place])
-        nodes.cluster.start([place])
-        nodes.cluster.wait_serving([place])
+    nodes.cluster.stop([place])
+    error = await failure_of(_to_its_end(stream))
+    assert error.outcome is Outcome.RETRIABLE, error
+    assert error.reason in {Reason.NOT_COORDINATOR, Reason.LEADER_NOT_AVAILABLE}
 
 
 async def _to_its_end(stream: Any) -> None:
@@ -460,10 +475,8 @@ async def _to_its_end(stream: Any) -> None:
 # ---- what is deleted
 
 
-async def test_offsets_expire_with_their_topic_or_their_time_and_then_the_group(
-    start_cluster: Callable[..., DevCluster],
-) -> None:
-    cluster = start_cluster(1, offsets_retention_ms=1_500, offsets_topic_partitions=1)
+@simulated(nodes=1, offsets_retention_ms=1_500, offsets_topic_partitions=1)
+async def test_offsets_expire_with_their_topic_or_their_time_and_then_the_group(cluster: SimulatedCluster) -> None:
     async with Nodes(cluster) as nodes:
         kept, deleted = await nodes.topic(records=3), await nodes.topic(records=3)
         member = Member(nodes, "brief", "m", [kept.name, deleted.name])

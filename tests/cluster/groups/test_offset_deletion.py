@@ -1,4 +1,4 @@
-"""A group's offsets of one topic are deleted by `Admin` and by the command line, on real nodes."""
+"""A group's offsets of one topic are deleted by `Admin` and by the command line."""
 
 import json
 from collections.abc import Iterator
@@ -19,6 +19,7 @@ from penstock.client import (
 )
 from penstock.client.local.cluster import DevCluster
 from tests.commands import run_command
+from tests.simulation.scripted import SimulatedCluster, simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -28,11 +29,11 @@ KEPT = {TopicPartition("kept", 0): 0}
 
 
 @pytest.fixture(scope="module")
-def admin(calm_cluster: DevCluster) -> Iterator[blocking.Admin]:
-    with blocking.Admin(calm_cluster.bootstrap) as admin:
+def admin(node: DevCluster) -> Iterator[blocking.Admin]:
+    with blocking.Admin(node.bootstrap) as admin:
         admin.create_topic("old", 3)
         admin.create_topic("kept", 1)
-        with blocking.Producer(calm_cluster.bootstrap) as producer:
+        with blocking.Producer(node.bootstrap) as producer:
             for partition in (*OLD, *OLD, *OLD):
                 producer.send("old", b"", partition=partition.partition)
         yield admin
@@ -59,11 +60,15 @@ def test_only_the_named_offsets_are_deleted(admin: blocking.Admin, group: str) -
     assert numbers(admin.group_offsets(group)) == KEPT
 
 
-def test_every_node_takes_the_call(admin: blocking.Admin, group: str, calm_cluster: DevCluster) -> None:
-    for address, partition in zip(calm_cluster.bootstrap.split(","), OLD, strict=False):
-        with blocking.Admin(address) as direct:
-            assert list(direct.delete_offsets(group, partitions=[partition])) == [partition]
-        assert partition not in admin.group_offsets(group)
+@simulated()
+async def test_every_node_takes_the_call(cluster: SimulatedCluster) -> None:
+    async with Admin(cluster.bootstrap) as admin:
+        await admin.create_topic("old", 3)
+        assert [one.error for one in await admin.alter_offsets("group", dict.fromkeys(OLD, 0))] == [None] * 3
+        for address, partition in zip(cluster.bootstrap.split(","), OLD, strict=True):
+            async with Admin(address) as direct:
+                assert list(await direct.delete_offsets("group", partitions=[partition])) == [partition]
+            assert partition not in await admin.group_offsets("group")
 
 
 def test_a_mistake_deletes_nothing(admin: blocking.Admin, group: str) -> None:
@@ -81,8 +86,8 @@ def test_a_mistake_deletes_nothing(admin: blocking.Admin, group: str) -> None:
 
 
 @pytest.mark.parametrize("subscription", [{"topics": ["kept"]}, {"pattern": "ke.*"}], ids=["name", "pattern"])
-async def test_members_protect_only_their_topics(group: str, calm_cluster: DevCluster, subscription: dict) -> None:
-    at = calm_cluster.bootstrap
+async def test_members_protect_only_their_topics(group: str, node: DevCluster, subscription: dict) -> None:
+    at = node.bootstrap
     async with Admin(at) as admin, Consumer(at, group=group, **subscription) as member:
 
         async def members() -> int:
@@ -97,12 +102,12 @@ async def test_members_protect_only_their_topics(group: str, calm_cluster: DevCl
         assert numbers(await admin.group_offsets(group)) == KEPT
 
 
-def test_the_command_in_its_own_words_and_in_kafkas(admin, group: str, calm_cluster: DevCluster, capsys) -> None:
+def test_the_command_in_its_own_words_and_in_kafkas(admin, group: str, node: DevCluster, capsys) -> None:
     def penstock(line: str) -> tuple[int, str]:
-        return run_command(capsys, "group", "--bootstrap-server", calm_cluster.bootstrap, *line.split(), code=None)[:2]
+        return run_command(capsys, "group", "--bootstrap-server", node.bootstrap, *line.split(), code=None)[:2]
 
     def own(line: str) -> tuple[int, str]:
-        command = "group", "delete-offsets", group, "-b", calm_cluster.bootstrap
+        command = "group", "delete-offsets", group, "-b", node.bootstrap
         return run_command(capsys, *command, *line.split(), code=None)[:2]
 
     code, out = own("--topic old:2 --dry-run --format json")

@@ -37,6 +37,11 @@ NEVER_MS = 600_000
 
 
 @pytest.fixture
+def calm_cluster(node):
+    return node
+
+
+@pytest.fixture
 def billing(orders):
     return orders.reader("group")
 

@@ -194,9 +194,9 @@ class Program:
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=pytest.mark.long if seed < 3 else pytest.mark.nightly) for seed in range(60)]
 )
-def test_each_record_is_finished_once_and_in_order_however_the_runs_end(calm_cluster, monkeypatch, kind, seed):
+def test_each_record_is_finished_once_and_in_order_however_the_runs_end(node, monkeypatch, kind, seed):
     monkeypatch.setattr("penstock.client.consumer.processing.run.GAPS_MS", 2000 * (seed % 2))
-    program = Program(calm_cluster.bootstrap, kind, seed)
+    program = Program(node.bootstrap, kind, seed)
     asyncio.run(program.fill())
     handlers = {signal.SIGUSR1: program.on_signal, signal.SIGINT: signal.default_int_handler}
     former = {number: signal.signal(number, handler) for number, handler in handlers.items()}

@@ -1,4 +1,4 @@
-"""Services that keep their marks in one file, on real nodes: a mark counts for the group that made it."""
+"""Services that keep their marks in one file, on a real node: a mark counts for the group that made it."""
 
 import asyncio
 import pickle
@@ -22,15 +22,15 @@ class Order:
 
 
 @pytest.fixture
-async def settings(calm_cluster):
+async def settings(node):
     """The arguments of a consumer of a new topic of orders."""
     topic = new_name("orders")
-    async with Admin(calm_cluster.bootstrap) as admin:
+    async with Admin(node.bootstrap) as admin:
         await admin.create_topic(topic, partitions=1)
-    async with Producer(calm_cluster.bootstrap, value_schema=Order) as producer:
+    async with Producer(node.bootstrap, value_schema=Order) as producer:
         for number in ALL:
             await producer.send(topic, Order(number))
-    return {"bootstrap": calm_cluster.bootstrap, "topics": [topic]}
+    return {"bootstrap": node.bootstrap, "topics": [topic]}
 
 
 async def in_process(settings, handle):

@@ -1,4 +1,4 @@
-"""process() on real nodes with jobs that fail, exit, hang or outlast a stop."""
+"""process() with jobs that fail, exit, hang or outlast a stop."""
 
 import asyncio
 import signal
@@ -12,6 +12,7 @@ from penstock.client import Consumer, DeadLetter, HandlerError, Retry, Skip, Sto
 from penstock.client.consumer.processing import policies
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, process_until, told, worker
+from tests.simulation.scripted import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -53,9 +54,9 @@ async def open_jobs(queue):
         (SystemExit(2), lambda dead: Retry(then=DeadLetter(dead))),
     ],
 )
-async def test_a_job_that_ends_each_worker_becomes_a_dead_letter(calm_cluster, monkeypatch, error, policy):
+async def test_a_job_that_ends_each_worker_becomes_a_dead_letter(node, monkeypatch, error, policy):
     monkeypatch.setattr(policies, "QUEUE_BACKOFF_MS", 0)
-    async with raw_queue(calm_cluster) as queue:
+    async with raw_queue(node) as queue:
         await queue.send(b"bad", *numbers(50))
         seen = []
 
@@ -74,8 +75,8 @@ async def test_a_job_that_ends_each_worker_becomes_a_dead_letter(calm_cluster, m
             await process_until(queue, consumer, handle, {"done": 50, "given_up": 1})
 
 
-async def test_a_job_that_exits_is_a_suspect(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
+async def test_a_job_that_exits_is_a_suspect(node):
+    async with raw_queue(node) as queue:
         await queue.send(b"bad", b"good")
 
         def handle(job):
@@ -90,9 +91,9 @@ async def test_a_job_that_exits_is_a_suspect(calm_cluster):
         assert (answer.suspect, [job.value for job in answer.jobs]) == (True, [b"bad"])
 
 
-async def test_jobs_that_exit_for_the_fault_of_another_are_not_given_up(calm_cluster):
+async def test_jobs_that_exit_for_the_fault_of_another_are_not_given_up(node):
     """As when a process of their pool has died."""
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue:
+    async with raw_queue(node, max_deliveries=2) as queue:
         await queue.send(b"bad", b"good")
         together = threading.Barrier(2)
 
@@ -110,7 +111,7 @@ async def test_jobs_that_exit_for_the_fault_of_another_are_not_given_up(calm_clu
             await process_until(queue, consumer, handle, {"done": 1, "given_up": 1})
 
 
-async def test_an_exit_in_a_task_of_the_handler_counts(calm_cluster):
+async def test_an_exit_in_a_task_of_the_handler_counts(node):
     async def leave():
         sys.exit(3)
 
@@ -125,14 +126,14 @@ async def test_an_exit_in_a_task_of_the_handler_counts(calm_cluster):
         with pytest.raises(SystemExit):
             asyncio.run(work())
 
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue:
+    async with raw_queue(node, max_deliveries=1) as queue:
         await queue.send(b"bad")
         await asyncio.to_thread(run)
         assert told((await queue.letters(1))[0], "message") == "SystemExit: 3"
 
 
 @pytest.mark.parametrize("code", [0, 143])
-async def test_an_exit_of_the_program_itself_costs_no_delivery(calm_cluster, code):
+async def test_an_exit_of_the_program_itself_costs_no_delivery(node, code):
     async def work():
         begun = asyncio.Event()
 
@@ -151,14 +152,15 @@ async def test_an_exit_of_the_program_itself_costs_no_delivery(calm_cluster, cod
         with pytest.raises(SystemExit):
             asyncio.run(work())
 
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue:
+    async with raw_queue(node, max_deliveries=1) as queue:
         await queue.send(b"good")
         await asyncio.to_thread(run)
         assert [job.deliveries for job in await queue.take_exactly(1)] == [1]
 
 
 @pytest.mark.parametrize(("stops", "error"), [(True, None), (True, ConnectionError), (False, None)])
-async def test_a_job_whose_task_another_cancels_is_never_skipped(calm_cluster, stops, error):
+@simulated(nodes=1)
+async def test_a_job_whose_task_another_cancels_is_never_skipped(cluster, stops, error):
     async def handle(job):
         if stops:
             consumer.stop()
@@ -169,7 +171,7 @@ async def test_a_job_whose_task_another_cancels_is_never_skipped(calm_cluster, s
             if error:
                 raise error
 
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+    async with raw_queue(cluster) as queue, worker(queue) as consumer:
         await queue.send(b"good")
         if stops:
             await consumer.process(handle, on_failure=Skip())
@@ -178,26 +180,28 @@ async def test_a_job_whose_task_another_cancels_is_never_skipped(calm_cluster, s
         await queue.until(done=0, waiting=1, put_back=int(not stops))
 
 
-async def test_under_stop_a_handler_that_cancels_its_own_task_ends_process(calm_cluster):
+@simulated(nodes=1)
+async def test_under_stop_a_handler_that_cancels_its_own_task_ends_process(cluster):
     async def handle(job):
         asyncio.current_task().cancel()
         await asyncio.Event().wait()
 
-    async with raw_queue(calm_cluster, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
+    async with raw_queue(cluster, letters=False, max_deliveries=1) as queue, worker(queue) as consumer:
         await queue.send(b"good")
         with pytest.raises(HandlerError):
             await consumer.process(handle, on_failure=Stop())
         await queue.until(given_up=1)
 
 
-async def test_a_handler_that_cancels_its_own_task_has_failed_and_the_worker_goes_on(calm_cluster):
+@simulated(nodes=1)
+async def test_a_handler_that_cancels_its_own_task_has_failed_and_the_worker_goes_on(cluster):
     async def handle(job):
         if job.value == b"bad":
             asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
             await asyncio.Event().wait()
         await asyncio.sleep(0)
 
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue) as consumer:
+    async with raw_queue(cluster, max_deliveries=1) as queue, worker(queue) as consumer:
         await queue.send(b"bad", b"good")
         await process_until(queue, consumer, handle, {"given_up": 1, "done": 1}, concurrency=1)
 
@@ -207,8 +211,8 @@ class Unusual(BaseException):
 
 
 @pytest.mark.parametrize("stage", ["handle", "parse", "unusual"])
-async def test_without_a_policy_a_failed_job_is_logged_and_waits_and_the_worker_goes_on(calm_cluster, caplog, stage):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_without_a_policy_a_failed_job_is_logged_and_waits_and_the_worker_goes_on(node, caplog, stage):
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(b"bad", b"good")
 
         def fail(job):
@@ -223,8 +227,8 @@ async def test_without_a_policy_a_failed_job_is_logged_and_waits_and_the_worker_
     assert (line.levelname, str(line.exc_info[1])) == ("WARNING", "no mail server")
 
 
-async def test_without_a_policy_the_queue_says_when_a_job_is_given_up(calm_cluster, caplog):
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue) as consumer:
+async def test_without_a_policy_the_queue_says_when_a_job_is_given_up(node, caplog):
+    async with raw_queue(node, max_deliveries=1) as queue, worker(queue) as consumer:
         await queue.send(b"bad")
         statistics = await process_until(queue, consumer, lambda job: 1 / 0, {"given_up": 1})
     assert (statistics.failed, statistics.retried, statistics.dead_lettered) == (1, 0, 1)
@@ -234,8 +238,8 @@ async def test_without_a_policy_the_queue_says_when_a_job_is_given_up(calm_clust
 # ---- time limits
 
 
-async def test_a_thread_that_hangs_is_started_once_and_given_up_while_the_others_work(calm_cluster, threads):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_a_thread_that_hangs_is_started_once_and_given_up_while_the_others_work(node, threads):
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(b"hangs")
         running = asyncio.create_task(consumer.process(threads, concurrency=4, job_timeout_ms=500))
         assert "job_timeout_ms, and had not ended after 1.5 s" in told((await queue.letters(1))[0], "message")
@@ -246,9 +250,9 @@ async def test_a_thread_that_hangs_is_started_once_and_given_up_while_the_others
         assert threads.begun == [0]
 
 
-async def test_a_thread_that_is_only_slow_keeps_its_job_and_does_it_once(calm_cluster, threads, caplog, monkeypatch):
+async def test_a_thread_that_is_only_slow_keeps_its_job_and_does_it_once(node, threads, caplog, monkeypatch):
     monkeypatch.setattr("penstock.client.consumer.processing.queue_run.HUNG_TIMEOUTS", 1000)
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(b"hangs")
         running = asyncio.create_task(process_until(queue, consumer, threads, {"done": 1}, job_timeout_ms=100))
         await until(lambda: "it cannot be cancelled" in caplog.text)
@@ -257,23 +261,23 @@ async def test_a_thread_that_is_only_slow_keeps_its_job_and_does_it_once(calm_cl
         assert ((await running).processed, threads.begun) == (1, [0])
 
 
-async def test_a_worker_ends_when_most_of_its_threads_hang(calm_cluster, threads):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_a_worker_ends_when_most_of_its_threads_hang(node, threads):
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(b"hangs", b"hangs")
         with pytest.raises(HandlerError, match="2 of 3 handlers hang: start the program again"):
             await consumer.process(threads, concurrency=3, job_timeout_ms=100)
         await queue.until(given_up=2)
 
 
-async def test_the_former_name_of_the_limit_still_sets_it(calm_cluster):
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue:
+async def test_the_former_name_of_the_limit_still_sets_it(node):
+    async with raw_queue(node, max_deliveries=1) as queue:
         await queue.send(b"hangs")
         async with worker(queue, lease_ms=1000, max_poll_interval_ms=100) as consumer:
             await process_until(queue, consumer, lambda job: asyncio.Event().wait(), {"given_up": 1})
 
 
-async def test_a_job_does_not_run_beside_a_thread_of_an_earlier_delivery(calm_cluster, threads, caplog):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_a_job_does_not_run_beside_a_thread_of_an_earlier_delivery(node, threads, caplog):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(b"hangs")
         async with worker(queue, lease_ms=2000) as consumer:
             running = asyncio.create_task(consumer.process(threads, stop_timeout_ms=0))
@@ -289,9 +293,10 @@ async def test_a_job_does_not_run_beside_a_thread_of_an_earlier_delivery(calm_cl
         assert threads.begun == [0, 0]
 
 
-async def test_a_suspect_starts_only_when_the_jobs_before_it_have_ended(calm_cluster, monkeypatch):
+@simulated(nodes=1)
+async def test_a_suspect_starts_only_when_the_jobs_before_it_have_ended(cluster, monkeypatch):
     monkeypatch.setattr("penstock.client.consumer.queue.suspects.ALONE_MS", 1000 * PATIENCE_S)
-    async with raw_queue(calm_cluster, letters=False, max_deliveries=2) as queue, worker(queue) as consumer:
+    async with raw_queue(cluster, letters=False, max_deliveries=2) as queue, worker(queue) as consumer:
         await queue.send(b"suspect")
         events, go_on = [], asyncio.Event()
 
@@ -315,8 +320,8 @@ async def test_a_suspect_starts_only_when_the_jobs_before_it_have_ended(calm_clu
 
 
 @pytest.mark.parametrize("kind", ["coroutine", "deaf coroutine", "thread"])
-async def test_stop_has_a_deadline_and_the_job_loses_no_delivery(calm_cluster, threads, caplog, kind):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+async def test_stop_has_a_deadline_and_the_job_loses_no_delivery(node, threads, caplog, kind):
+    async with raw_queue(node, letters=False) as queue, worker(queue) as consumer:
         await queue.send(b"hangs")
         heard = asyncio.Event()
 
@@ -340,8 +345,8 @@ async def test_stop_has_a_deadline_and_the_job_loses_no_delivery(calm_cluster, t
 
 
 @pytest.mark.parametrize("face", [Consumer, blocking.Consumer], ids=["asyncio", "blocking"])
-async def test_a_stop_before_process_is_remembered_once(calm_cluster, face):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_a_stop_before_process_is_remembered_once(node, face):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(b"1")
         consumer = worker(queue, face)
         consumer.stop()
@@ -358,8 +363,9 @@ async def test_a_stop_before_process_is_remembered_once(calm_cluster, face):
         assert [statistics.processed for statistics in runs] == [0, 1]
 
 
-async def test_a_stop_outlives_a_run_that_fails(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_a_stop_outlives_a_run_that_fails(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer:
         await queue.send(b"1")
 
         async def handle(job):
@@ -393,11 +399,11 @@ asyncio.run(main())
 
 @pytest.mark.parametrize("leave", ["sys.exit", "consumer.stop"])
 @pytest.mark.parametrize("finishes", [True, False])
-async def test_at_sigterm_a_thread_finishes_its_job_or_ends_with_the_program(calm_cluster, leave, finishes):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_at_sigterm_a_thread_finishes_its_job_or_ends_with_the_program(node, leave, finishes):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(b"film")
         program, pipe = PROGRAM.format(leave=leave, timeout_ms=600_000 if finishes else 50), asyncio.subprocess.PIPE
-        arguments = sys.executable, "-c", program, calm_cluster.bootstrap, queue.name
+        arguments = sys.executable, "-c", program, node.bootstrap, queue.name
         process = await asyncio.create_subprocess_exec(*arguments, stdin=pipe, stdout=pipe)
         try:
             async with asyncio.timeout(PATIENCE_S):

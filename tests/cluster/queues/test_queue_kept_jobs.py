@@ -8,24 +8,12 @@ import pytest
 
 from penstock.client import Admin, HandlerError, QueueOffset, Retry, Skip, Stop
 from penstock.client.consumer.processing import policies, queue_run
-from penstock.client.local.plan import make_plan
-from penstock.client.local.ports import free_ports
-from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_bad_jobs import open_jobs, threads  # noqa: F401 - a fixture
 from tests.cluster.queues.test_queue_workers import numbers, process_until, worker
-from tests.nodes import formatted, running
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    plan = make_plan(free_ports(2), limits=CALM | FEW_PARTITIONS)
-    with running(formatted(tmp_path_factory.mktemp("node"), plan)) as cluster:
-        yield cluster
 
 
 @pytest.fixture

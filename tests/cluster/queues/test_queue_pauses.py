@@ -1,18 +1,21 @@
-"""Pauses on real nodes: with the library's workers, and through the loss of the coordinator."""
+"""Pauses: with the library's workers, and through the loss of the coordinator."""
 
 import asyncio
-import signal
 
 import pytest
 
 from penstock.client import Admin, PausedQueue, UnknownQueueError
 from tests.cluster.queues.queueing import EXTEND, OK, raw_queue, seconds
 from tests.cluster.queues.test_queue_workers import numbers, worker
+from tests.simulation.scripted import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
+FROZEN_S = 10
 
+
+@simulated()
 async def test_a_worker_finishes_its_running_jobs_and_goes_on_after_the_pause(cluster, caplog):
     async with (
         raw_queue(cluster, letters=False, max_deliveries=2) as queue,
@@ -48,8 +51,8 @@ async def test_a_worker_finishes_its_running_jobs_and_goes_on_after_the_pause(cl
             await admin.pause_queue(f"no-{queue.name}")
 
 
-@pytest.mark.own_cluster
-@pytest.mark.parametrize("fault", ["killed", pytest.param("frozen", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("fault", ["killed", "frozen"])
+@simulated()
 async def test_rule_132_a_pause_outlasts_its_coordinator(cluster, fault):
     async with raw_queue(cluster, letters=False, lease=seconds(600)) as queue, Admin(cluster.bootstrap) as admin:
         await queue.send(*numbers(3))
@@ -59,14 +62,16 @@ async def test_rule_132_a_pause_outlasts_its_coordinator(cluster, fault):
             await admin.pause_queue(queue.name)
             cluster.kill(victim)
         else:  # it wakes up deposed, and has not heard of the pause
-            cluster.signal(victim, signal.SIGSTOP)
+            cluster.freeze(victim, FROZEN_S)
+            wakes_s = cluster.time() + FROZEN_S
         await until(lambda: queue.call("ListQueues"), lambda found: found.queues[0].coordinator not in {0, victim})
         if fault == "killed":
-            await asyncio.to_thread(cluster.start, [victim])
-            await asyncio.to_thread(cluster.wait_serving)
+            cluster.start([victim])
+            cluster.wait_serving()
         else:
             await queue.call("PauseQueue")
-            cluster.signal(victim, signal.SIGCONT)
+            assert cluster.time() < wakes_s
+            await asyncio.sleep(wakes_s - cluster.time())
         for node in (victim, victim % 3 + 1):
             queue.node = node
             answer = await queue.call("Take", topics=[queue.topic], wait=seconds(0.2))

@@ -1,17 +1,21 @@
-"""On real nodes: workers that poll keep suspects apart and their leases alive, and what else a worker is told."""
+"""Workers that poll keep suspects apart and their leases alive, and what else a worker is told."""
 
 import asyncio
 import pickle
 import threading
+from collections import defaultdict
 from contextlib import nullcontext
 
 import pytest
 
 from penstock.client import InvalidRequestError, Job, LeaseLostError, Retry, Skip, blocking
 from penstock.client.consumer.processing.queue_run import LOOK_S
+from penstock.client.consumer.queue.reader import QueueReader
+from tests.client.conftest import with_clock
 from tests.cluster.queues.queueing import GIVE_UP, PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, poll_exactly, process_until, told, worker
-from tests.waiting import until
+from tests.simulation.scripted import simulated
+from tests.waiting import until, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -27,8 +31,9 @@ async def suspects(queue, count, times=1):
 
 
 @pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
-async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(calm_cluster, auto_extend_ms):
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue:
+@simulated(nodes=1)
+async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(cluster, auto_extend_ms):
+    async with raw_queue(cluster, max_deliveries=2) as queue:
         await suspects(queue, 4)
         settings = {"lease_ms": LONG_LEASE_MS, "auto_extend_ms": auto_extend_ms}
         async with worker(queue, **settings) as killed:
@@ -44,7 +49,8 @@ async def test_a_job_that_kills_a_worker_takes_no_prefetched_ones_along(calm_clu
 
 
 @pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
-async def test_a_scheduled_worker_does_all_jobs_in_two_runs_after_four_that_have_failed(calm_cluster, auto_extend_ms):
+@simulated(nodes=1)
+async def test_a_scheduled_worker_does_all_jobs_in_two_runs_after_four_that_have_failed(cluster, auto_extend_ms):
     async def run(count, *, fails):
         async with worker(queue, lease_ms=LONG_LEASE_MS, auto_extend_ms=auto_extend_ms) as consumer:
             jobs = await poll_exactly(consumer, count)
@@ -52,7 +58,7 @@ async def test_a_scheduled_worker_does_all_jobs_in_two_runs_after_four_that_have
             if not fails:
                 consumer.done(jobs)
 
-    async with raw_queue(calm_cluster, max_deliveries=3) as queue:
+    async with raw_queue(cluster, max_deliveries=3) as queue:
         await queue.send(*numbers(40))
         for count in (40, 40, 10, 10):
             await run(count, fails=True)
@@ -62,8 +68,9 @@ async def test_a_scheduled_worker_does_all_jobs_in_two_runs_after_four_that_have
 
 
 @pytest.mark.parametrize("auto_extend_ms", [None, 600_000])
-async def test_after_two_workers_have_ended_no_poll_is_empty_before_all_jobs_are_done(calm_cluster, auto_extend_ms):
-    async with raw_queue(calm_cluster) as queue:
+@simulated(nodes=1)
+async def test_after_two_workers_have_ended_no_poll_is_empty_before_all_jobs_are_done(cluster, auto_extend_ms):
+    async with raw_queue(cluster) as queue:
         await queue.send(*numbers(40))
         for _ in range(2):
             async with worker(queue) as consumer:
@@ -79,16 +86,18 @@ async def test_after_two_workers_have_ended_no_poll_is_empty_before_all_jobs_are
         await queue.until(done=40)
 
 
-async def test_a_suspect_that_is_left_unsettled_holds_no_new_jobs_back(calm_cluster):
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+@simulated(nodes=1)
+async def test_a_suspect_that_is_left_unsettled_holds_no_new_jobs_back(cluster):
+    async with raw_queue(cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
         await suspects(queue, 1)
         await poll_exactly(consumer, 1)
         await queue.send(b"good")
         assert [job.value for job in await consumer.poll(1, PATIENCE_S // 2)] == [b"good"]
 
 
-async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm_cluster):
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+@simulated(nodes=1)
+async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(cluster):
+    async with raw_queue(cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
         await suspects(queue, 3, times=2)
         batch = await poll_exactly(consumer, 1)
         batch[0].lease.began_ms -= LONG_LEASE_MS * 3 // 4
@@ -96,8 +105,9 @@ async def test_a_worker_that_collects_a_batch_gets_it_before_its_leases_end(calm
         await queue.until(done=3)
 
 
-async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(calm_cluster):
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+@simulated(nodes=1)
+async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(cluster):
+    async with raw_queue(cluster, max_deliveries=2) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
         await suspects(queue, 3, times=2)
         batch = await poll_exactly(consumer, 1)
         assert await consumer.poll(1, 0) == []
@@ -111,9 +121,9 @@ async def test_the_wait_for_a_suspect_takes_no_time_from_the_work_on_a_batch(cal
         await queue.until(done=3)
 
 
-async def test_a_polled_job_keeps_its_lease(calm_cluster):
-    """The extension has half of the lease, which must outlast a stall of this process or of any node."""
-    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=12_000) as consumer:
+@simulated(nodes=1)
+async def test_a_polled_job_keeps_its_lease(cluster):
+    async with raw_queue(cluster) as queue, worker(queue, lease_ms=12_000) as consumer:
         await queue.send(b"long")
         (job,) = await poll_exactly(consumer, 1)
         until_ms = job.lease.until_ms
@@ -122,8 +132,9 @@ async def test_a_polled_job_keeps_its_lease(calm_cluster):
         await consumer.commit()
 
 
-async def test_errors_name_the_lost_jobs(calm_cluster, caplog):
-    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=2000, auto_extend_ms=1) as consumer:
+@simulated(nodes=1)
+async def test_errors_name_the_lost_jobs(cluster, caplog):
+    async with raw_queue(cluster) as queue, worker(queue, lease_ms=2000, auto_extend_ms=1) as consumer:
         await queue.send(*numbers(2))
         jobs = await poll_exactly(consumer, 2)
         await queue.until(expired=2)
@@ -136,8 +147,9 @@ async def test_errors_name_the_lost_jobs(calm_cluster, caplog):
     assert extending.value.jobs == pickle.loads(pickle.dumps(committing.value)).jobs == (jobs[0][:3], jobs[1][:3])
 
 
-async def test_a_settled_job_does_not_keep_the_others_from_being_extended(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
+@simulated(nodes=1)
+async def test_a_settled_job_does_not_keep_the_others_from_being_extended(cluster):
+    async with raw_queue(cluster) as queue, worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
         await queue.send(*numbers(2))
         settled, held = await poll_exactly(consumer, 2)
         consumer.done(settled)
@@ -148,13 +160,13 @@ async def test_a_settled_job_does_not_keep_the_others_from_being_extended(calm_c
             await consumer.extend(settled)
 
 
-async def test_both_consumers_give_jobs_by_their_typed_methods(calm_cluster):
+async def test_both_consumers_give_jobs_by_their_typed_methods(node):
     def take_two():
         with worker(queue, blocking.Consumer) as consumer:
             consumer.done(jobs := [next(consumer.jobs()), *consumer.poll_jobs(1, PATIENCE_S)])
         return jobs
 
-    async with raw_queue(calm_cluster) as queue:
+    async with raw_queue(node) as queue:
         await queue.send(*numbers(4))
         async with worker(queue) as consumer:
             consumer.done(jobs := [await anext(consumer.jobs()), *await consumer.poll_jobs(1, PATIENCE_S)])
@@ -204,8 +216,8 @@ class Blocker:
 
 
 @pytest.mark.parametrize("way", ["process", "poll"])
-async def test_a_blocked_worker_keeps_its_job_and_settles_the_others(calm_cluster, way):
-    async with raw_queue(calm_cluster) as queue:
+async def test_a_blocked_worker_keeps_its_job_and_settles_the_others(node, way):
+    async with raw_queue(node) as queue:
         await queue.send(b"quick", b"blocks", b"unstarted")
         async with Blocker(queue, way, lease_ms=LONG_LEASE_MS) as blocker:
             lease = (await blocker.blocking_job()).lease
@@ -220,8 +232,8 @@ async def test_a_blocked_worker_keeps_its_job_and_settles_the_others(calm_cluste
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("way", ["process", "poll"])
-async def test_a_blocked_worker_keeps_its_job_for_longer_than_a_lease(calm_cluster, way):
-    async with raw_queue(calm_cluster) as queue:
+async def test_a_blocked_worker_keeps_its_job_for_longer_than_a_lease(node, way):
+    async with raw_queue(node) as queue:
         await queue.send(b"blocks")
         async with Blocker(queue, way, lease_ms=12_000) as blocker:
             await blocker.blocking_job()
@@ -230,8 +242,8 @@ async def test_a_blocked_worker_keeps_its_job_for_longer_than_a_lease(calm_clust
 
 
 @pytest.mark.parametrize("way", ["process", "poll"])
-async def test_the_job_of_a_worker_that_stays_blocked_comes_again(calm_cluster, way):
-    async with raw_queue(calm_cluster) as queue:
+async def test_the_job_of_a_worker_that_stays_blocked_comes_again(node, way):
+    async with raw_queue(node) as queue:
         await queue.send(b"blocks")
         async with Blocker(queue, way, timeout_ms=1_000, lease_ms=1_000) as blocker:
             job = await blocker.blocking_job()
@@ -241,32 +253,42 @@ async def test_the_job_of_a_worker_that_stays_blocked_comes_again(calm_cluster, 
 
 
 @pytest.mark.parametrize("blocker", ["handler", "its task"])
-async def test_a_handler_has_its_whole_time_although_others_block_the_loop(calm_cluster, monkeypatch, blocker):
-    async def block(job):
-        threading.Event().wait(1)
+async def test_a_handler_has_its_whole_time_although_others_block_the_loop(node, monkeypatch, blocker):
+    """Each of four handlers blocks the loop until the watchdog has seen 30 s pass, which the clock skips."""
+
+    def on_blocked(reader, task, blocked_ms):
+        tell(reader, task, blocked_ms)
+        seen_ms[task].append(blocked_ms)
+
+    async def block(job, clock):
+        own_ms = seen_ms[asyncio.current_task()]
+        wait_until(lambda: len(own_ms) >= 2)  # the first look may have begun before this block
+        clock.skip(30_000)
+        wait_until(lambda: max(own_ms) >= 30_000)
         done.append(job.offset)
 
     async def work():
         async def handle(job):
             await all_begun.wait()
-            await (block(job) if blocker == "handler" else asyncio.create_task(block(job)))
+            await (block(job, clock) if blocker == "handler" else asyncio.create_task(block(job, clock)))
             await asyncio.sleep(2 * LOOK_S)  # the limit is checked meanwhile
             consumer.stop()
 
         all_begun = asyncio.Barrier(4)
-        async with worker(queue, lease_ms=LONG_LEASE_MS) as consumer:
-            return await consumer.process(handle, job_timeout_ms=3_900)
+        async with with_clock(worker(queue, lease_ms=LONG_LEASE_MS)) as (consumer, clock):
+            return await consumer.process(handle, job_timeout_ms=117_000)
 
+    done, seen_ms, tell = [], defaultdict(list), QueueReader._on_blocked
     monkeypatch.setattr("penstock.client.consumer.queue.watchdog.LONGEST_LOOK_MS", 20)
-    done = []
-    async with raw_queue(calm_cluster) as queue:
+    monkeypatch.setattr(QueueReader, "_on_blocked", on_blocked)
+    async with raw_queue(node) as queue:
         await queue.send(*numbers(4))
         statistics = await asyncio.to_thread(asyncio.run, asyncio.wait_for(work(), PATIENCE_S))
         assert (sorted(done), statistics.processed) == ([0, 1, 2, 3], 4)
         await queue.until(done=4, open=0)
 
 
-async def test_a_handler_that_blocks_for_ever_keeps_no_other_job_for_ever(calm_cluster):
+async def test_a_handler_that_blocks_for_ever_keeps_no_other_job_for_ever(node):
     async def work():
         async def handle(job):
             await all_begun.wait()
@@ -278,7 +300,7 @@ async def test_a_handler_that_blocks_for_ever_keeps_no_other_job_for_ever(calm_c
             await consumer.process(handle, job_timeout_ms=1_000)
 
     go_on = threading.Event()
-    async with raw_queue(calm_cluster) as queue:
+    async with raw_queue(node) as queue:
         await queue.send(*numbers(2))
         running = asyncio.create_task(asyncio.to_thread(asyncio.run, work()))
         try:
@@ -289,8 +311,9 @@ async def test_a_handler_that_blocks_for_ever_keeps_no_other_job_for_ever(calm_c
 
 
 @pytest.mark.parametrize("is_given_up", [False, True])
-async def test_a_job_is_done_although_the_worker_was_told_that_its_lease_is_lost(calm_cluster, is_given_up):
-    async with raw_queue(calm_cluster) as queue, worker(queue, lease_ms=1_000, auto_extend_ms=1) as consumer:
+@simulated(nodes=1)
+async def test_a_job_is_done_although_the_worker_was_told_that_its_lease_is_lost(cluster, is_given_up):
+    async with raw_queue(cluster) as queue, worker(queue, lease_ms=1_000, auto_extend_ms=1) as consumer:
         await queue.send(b"job")
         (job,) = await poll_exactly(consumer, 1)
         again = await queue.take_exactly(1)
@@ -308,7 +331,7 @@ async def test_a_job_is_done_although_the_worker_was_told_that_its_lease_is_lost
 
 
 @pytest.mark.parametrize("kind", ["plain", "coroutine"])
-async def test_a_handler_of_parsed_values_can_give_its_job_up(calm_cluster, kind):
+async def test_a_handler_of_parsed_values_can_give_its_job_up(node, kind):
     def plain(number):
         if number == 2:
             consumer.give_up(consumer.current_job(), reason="no such customer")
@@ -317,7 +340,7 @@ async def test_a_handler_of_parsed_values_can_give_its_job_up(calm_cluster, kind
         await asyncio.sleep(0)
         plain(number)
 
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(*numbers(5))
         handler, counts = plain if kind == "plain" else coroutine, {"done": 4, "given_up": 1}
         await process_until(queue, consumer, handler, counts, parse=lambda job: int(job.value))
@@ -328,26 +351,28 @@ async def test_a_handler_of_parsed_values_can_give_its_job_up(calm_cluster, kind
 
 
 @pytest.mark.parametrize(("attempts", "deliveries"), [(8, 8), (2, 5)])
-async def test_a_worker_may_raise_the_deliveries_of_its_queue(calm_cluster, attempts, deliveries):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_a_worker_may_raise_the_deliveries_of_its_queue(cluster, attempts, deliveries):
+    async with raw_queue(cluster) as queue, worker(queue) as consumer:
         await queue.send(b"job")
         await process_until(queue, consumer, nothing, {"done": 1}, on_failure=Retry(attempts), alter_queue=True)
         settings = (await until(queue.until, lambda summary: summary.settings.max_deliveries == deliveries)).settings
         assert settings.dead_letter_topic == queue.dead
 
 
-async def test_a_job_whose_handler_never_runs_loses_no_delivery(calm_cluster):
+async def test_a_job_whose_handler_never_runs_loses_no_delivery(node):
     def generator():
         yield
 
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue) as consumer:
+    async with raw_queue(node, max_deliveries=1) as queue, worker(queue) as consumer:
         await queue.send(b"job")
         with pytest.raises(InvalidRequestError, match="has returned a generator"):
             await asyncio.wait_for(consumer.process(lambda _: generator(), on_failure=Skip()), PATIENCE_S)
         await queue.until(waiting=1, put_back=0, done=0)
 
 
-async def test_a_task_group_that_fails_during_a_stop_has_failed(calm_cluster):
+@simulated(nodes=1)
+async def test_a_task_group_that_fails_during_a_stop_has_failed(cluster):
     async def fail():
         consumer.stop()
         raise ConnectionError
@@ -356,12 +381,12 @@ async def test_a_task_group_that_fails_during_a_stop_has_failed(calm_cluster):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(fail())
 
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+    async with raw_queue(cluster) as queue, worker(queue) as consumer:
         await queue.send(b"job")
         assert (await consumer.process(handle)).retried == 1
 
 
-async def test_a_job_that_always_fails_lets_its_key_go_on(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False, ordered=True, max_deliveries=1) as queue, worker(queue) as one:
+async def test_a_job_that_always_fails_lets_its_key_go_on(node):
+    async with raw_queue(node, letters=False, ordered=True, max_deliveries=1) as queue, worker(queue) as one:
         await queue.send(b"bad", b"good", key=b"ada")
         await process_until(queue, one, lambda job: 1 / job.offset, {"done": 1, "given_up": 1})

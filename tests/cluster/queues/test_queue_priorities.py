@@ -1,4 +1,4 @@
-"""A queue's priorities on real nodes."""
+"""A queue's priorities."""
 
 import asyncio
 
@@ -7,13 +7,14 @@ import pytest
 from benchmarks.consumers.urgent_jobs import count_passing
 from penstock.client import Admin, Producer
 from tests.cluster.queues.queueing import raw_queue, seconds
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
 
 
-async def test_urgent_jobs_pass_a_backlog_and_keep_their_priority_at_a_new_coordinator(start_cluster):
-    cluster = start_cluster()
-    # Without priorities, 1,800 jobs pass the burst. A busy machine may delay a read beyond the hold.
+@simulated()
+async def test_urgent_jobs_pass_a_backlog_and_keep_their_priority_at_a_new_coordinator(cluster):
+    # Without priorities, 1,800 jobs pass the burst.
     assert (await count_passing(cluster.bootstrap, [300], backlog=6_000))[0] < 300
     async with raw_queue(cluster) as queue, Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:
         topics = [queue.topic, queue.topic + "-urgent"]
@@ -28,7 +29,7 @@ async def test_urgent_jobs_pass_a_backlog_and_keep_their_priority_at_a_new_coord
             pass
         lost = await queue.coordinator()
         queue.node = next(node for node in queue.stubs if node != lost)
-        await asyncio.to_thread(cluster.kill, lost)
+        cluster.kill(lost)
         while not any(job.topic == topics[1] for job in await take(1)):  # its partition may need a new leader
             pass
         assert [job.topic for _ in range(10) for job in await take(10)] == [topics[1]] * 100

@@ -1,4 +1,4 @@
-"""On real nodes: the thread of a plain handler takes its next job itself, and the worker keeps its promises."""
+"""On a real node: the thread of a plain handler takes its next job itself, and the worker keeps its promises."""
 
 import threading
 from contextlib import asynccontextmanager
@@ -40,8 +40,8 @@ async def working(consumer, handler, jobs, **settings):
         yield task
 
 
-async def test_jobs_that_a_thread_has_done_are_settled_while_it_is_at_a_slow_one(calm_cluster, monkeypatch):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_jobs_that_a_thread_has_done_are_settled_while_it_is_at_a_slow_one(node, monkeypatch):
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(*numbers(5))
         unlocked = unlocked_calls(monkeypatch, WorkerCore, consumer.processor)
         handler = Plain(0, 3, acts={1: consumer.give_up})
@@ -54,8 +54,8 @@ async def test_jobs_that_a_thread_has_done_are_settled_while_it_is_at_a_slow_one
         await queue.until(done=3, leased=0)
 
 
-async def test_a_thread_begins_no_job_whose_lease_is_nearly_over(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, with_clock(worker(queue, lease_ms=600_000)) as (consumer, clock):
+async def test_a_thread_begins_no_job_whose_lease_is_nearly_over(node):
+    async with raw_queue(node) as queue, with_clock(worker(queue, lease_ms=600_000)) as (consumer, clock):
         await queue.send(*numbers(2))
         async with working(consumer, handler := Plain(0), 2):
             clock.skip(500_000)
@@ -63,8 +63,8 @@ async def test_a_thread_begins_no_job_whose_lease_is_nearly_over(calm_cluster):
             assert handler.begun == [0]
 
 
-async def test_the_time_limit_applies_to_a_job_that_a_thread_has_taken(calm_cluster, caplog):
-    async with raw_queue(calm_cluster) as queue, with_clock(worker(queue, lease_ms=3_000_000)) as (consumer, clock):
+async def test_the_time_limit_applies_to_a_job_that_a_thread_has_taken(node, caplog):
+    async with raw_queue(node) as queue, with_clock(worker(queue, lease_ms=3_000_000)) as (consumer, clock):
         await queue.send(*numbers(2))
         async with working(consumer, handler := Plain(0, 1), 2, job_timeout_ms=200_000):
             handler.let_go(0, up_to=1)
@@ -73,8 +73,8 @@ async def test_the_time_limit_applies_to_a_job_that_a_thread_has_taken(calm_clus
     assert "offset 0" not in caplog.text
 
 
-async def test_a_thread_begins_no_job_whose_earlier_delivery_still_runs(calm_cluster, monkeypatch, caplog):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_a_thread_begins_no_job_whose_earlier_delivery_still_runs(node, monkeypatch, caplog):
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(*numbers(3), timestamp_ms=1000)
         earlier = (queue.name, (queue.topic, 0, 1, 1000))
         monkeypatch.setattr(queue_run, "_in_handlers", {earlier: object()})
@@ -87,9 +87,9 @@ async def test_a_thread_begins_no_job_whose_earlier_delivery_still_runs(calm_clu
         assert (handler.begun, queue_run._in_handlers) == ([0, 1, 2], {})
 
 
-async def test_a_thread_decodes_what_it_can_and_leaves_the_rest_to_the_loop(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, worker(queue, value_schema=Order) as consumer:
-        async with Producer(calm_cluster.bootstrap, value_schema=Order) as producer:
+async def test_a_thread_decodes_what_it_can_and_leaves_the_rest_to_the_loop(node):
+    async with raw_queue(node) as queue, worker(queue, value_schema=Order) as consumer:
+        async with Producer(node.bootstrap, value_schema=Order) as producer:
             for number in range(2):
                 await producer.send_and_wait(queue.topic, Order(number))
             await queue.send(b"no order")
@@ -103,10 +103,10 @@ async def test_a_thread_decodes_what_it_can_and_leaves_the_rest_to_the_loop(calm
     assert (values[2:], [(one.record.offset, one.stage) for one in failures]) == ([Order(3)], [(2, "parse")])
 
 
-async def test_settlements_of_another_thread_wake_the_loop_once_for_all(calm_cluster, monkeypatch):
+async def test_settlements_of_another_thread_wake_the_loop_once_for_all(node, monkeypatch):
     told, on_told = [], QueueReader._on_told
     monkeypatch.setattr(QueueReader, "_on_told", lambda reader: told.append(on_told(reader)))
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(*numbers(20))
         jobs = [await anext(consumer) for _ in range(20)]
         for count in (10, 20):

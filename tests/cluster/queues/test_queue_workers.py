@@ -1,9 +1,8 @@
-"""`Consumer(queue=...)` on real nodes: process(), settling by hand, and both faces."""
+"""`Consumer(queue=...)` on real and simulated nodes: process(), settling by hand, and both faces."""
 
 import asyncio
 import pickle
 import threading
-import time
 from collections import Counter
 from dataclasses import dataclass
 from datetime import timedelta
@@ -34,6 +33,7 @@ from penstock.client import (
     not_before,
 )
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
 
@@ -85,8 +85,8 @@ def told(letter, name):
 # ---- process()
 
 
-async def test_workers_share_the_jobs_and_each_is_done_once(calm_cluster):
-    async with raw_queue(calm_cluster, 3, letters=False) as queue:
+async def test_workers_share_the_jobs_and_each_is_done_once(node):
+    async with raw_queue(node, 3, letters=False) as queue:
         await queue.send(*numbers(3000))
         seen = Counter()
 
@@ -101,11 +101,11 @@ async def test_workers_share_the_jobs_and_each_is_done_once(calm_cluster):
         assert [(one.in_flight, one.running, one.lost) for one in statistics] == [(0, 0, 0)] * 2
 
 
-async def test_a_job_is_the_record_that_a_consumer_reads(calm_cluster):
-    async with raw_queue(calm_cluster, create=False, letters=False) as queue:
+async def test_a_job_is_the_record_that_a_consumer_reads(node):
+    async with raw_queue(node, create=False, letters=False) as queue:
         await queue.send(None, b"", key=b"", headers=[("a", None), ("a", b""), ("b", b"\xff")], timestamp_ms=1_234_567)
         await queue.send(b"plain")
-        async with worker(queue) as consumer, Consumer(calm_cluster.bootstrap, topics=[queue.topic]) as reader:
+        async with worker(queue) as consumer, Consumer(node.bootstrap, topics=[queue.topic]) as reader:
             jobs, records = await poll_exactly(consumer, 3), await poll_exactly(reader, 3)
             assert [(*job[:6], list(job.headers)) for job in jobs] == [(*one[:6], list(one.headers)) for one in records]
             assert [(type(job), job.deliveries) for job in jobs] == [(Job, 1)] * 3
@@ -115,9 +115,7 @@ async def test_a_job_is_the_record_that_a_consumer_reads(calm_cluster):
 
 
 @pytest.mark.parametrize("way", ["plain", "coroutine", "transaction"])
-async def test_a_deduplicator_skips_no_job_that_was_put_back_given_up_or_done_by_another_queue(
-    calm_cluster, tmp_path, way
-):
+async def test_a_deduplicator_skips_no_job_that_was_put_back_given_up_or_done_by_another_queue(node, tmp_path, way):
     def send(job):
         calls.append(job.deliveries)
         if len(calls) == 1:
@@ -135,7 +133,7 @@ async def test_a_deduplicator_skips_no_job_that_was_put_back_given_up_or_done_by
                 send(job)
 
     calls = []
-    async with raw_queue(calm_cluster) as queue:
+    async with raw_queue(node) as queue:
         await queue.send(b"mail")
         with Deduplicator(tmp_path / "shop.db") as marks:
             handler = {"plain": marks.wrap(send), "coroutine": marks.wrap(send_later), "transaction": store}[way]
@@ -144,15 +142,16 @@ async def test_a_deduplicator_skips_no_job_that_was_put_back_given_up_or_done_by
                 await queue.call("RetryJobs")
                 await process_until(queue, consumer, handler, {"done": 1})
             assert calls == [1, 2, 1]
-            async with Consumer(calm_cluster.bootstrap, queue=f"{queue.name}-2", topics=[queue.topic]) as other:
+            async with Consumer(node.bootstrap, queue=f"{queue.name}-2", topics=[queue.topic]) as other:
                 (job,) = await poll_exactly(other, 1)
                 assert not marks.seen(job)
                 other.done(job)
 
 
-async def test_retries_and_dead_letters_in_a_queue_that_is_made_for_them(calm_cluster, caplog):
+@simulated(nodes=1)
+async def test_retries_and_dead_letters_in_a_queue_that_is_made_for_them(cluster, caplog):
     caplog.set_level("CRITICAL", "penstock")  # xdist cannot report a log with a lone surrogate
-    async with raw_queue(calm_cluster, create=False) as queue:
+    async with raw_queue(cluster, create=False) as queue:
         await queue.send(b"1", b"2", b"3", b"x", key=b"k")
         attempts = Counter()
 
@@ -173,8 +172,9 @@ async def test_retries_and_dead_letters_in_a_queue_that_is_made_for_them(calm_cl
         assert (await queue.until()).settings.max_deliveries == 7
 
 
-async def test_skip_is_done_and_a_handler_may_settle_by_itself(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_skip_is_done_and_a_handler_may_settle_by_itself(cluster):
+    async with raw_queue(cluster) as queue, worker(queue) as consumer:
         await queue.send(b"fails", b"later", b"never")
         skipped, seen = [], []
 
@@ -193,8 +193,9 @@ async def test_skip_is_done_and_a_handler_may_settle_by_itself(calm_cluster):
         assert told((await queue.letters(1))[0], "message") == "no such customer"
 
 
-async def test_stop_counts_the_failed_delivery_and_unstarted_jobs_go_back(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_stop_counts_the_failed_delivery_and_unstarted_jobs_go_back(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer:
         await queue.send(*numbers(300))
 
         async def handle(job):
@@ -211,8 +212,9 @@ async def test_stop_counts_the_failed_delivery_and_unstarted_jobs_go_back(calm_c
         assert [(job.offset, job.deliveries) for job in again if job.deliveries != 1] == [(100, 2)]
 
 
-async def test_a_slow_worker_leaves_jobs_to_others(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as slow, worker(queue) as other:
+@simulated()
+async def test_a_slow_worker_leaves_jobs_to_others(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as slow, worker(queue) as other:
         await queue.send(*numbers(1000))
         stuck, go_on, deliveries = asyncio.Event(), asyncio.Event(), Counter()
 
@@ -234,8 +236,9 @@ async def test_a_slow_worker_leaves_jobs_to_others(calm_cluster):
         assert (await queue.until(done=1000)).counts.expired == 0
 
 
-async def test_an_ordered_queue_keeps_each_key_in_order_through_retries(calm_cluster):
-    async with raw_queue(calm_cluster, 2, create=False, letters=False) as queue:
+@simulated()
+async def test_an_ordered_queue_keeps_each_key_in_order_through_retries(cluster):
+    async with raw_queue(cluster, 2, create=False, letters=False) as queue:
         for key in (b"a", b"b", b"c"):
             await queue.send(*numbers(10), key=key)
         seen = {}
@@ -254,9 +257,9 @@ async def test_an_ordered_queue_keeps_each_key_in_order_through_retries(calm_clu
         assert seen == dict.fromkeys((b"a", b"b", b"c"), numbers(10))
 
 
-async def test_a_long_job_keeps_its_lease(calm_cluster):
-    """The extension has half of the lease, which must outlast a stall of this process or of any node."""
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue, lease_ms=12_000) as consumer:
+@simulated(nodes=1)
+async def test_a_long_job_keeps_its_lease(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue, lease_ms=12_000) as consumer:
         await queue.send(b"long")
 
         async def handle(job):
@@ -269,8 +272,8 @@ async def test_a_long_job_keeps_its_lease(calm_cluster):
 
 
 @pytest.mark.parametrize("kind", ["coroutine", "lambda"])
-async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(calm_cluster, caplog, kind):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(node, caplog, kind):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(b"hangs")
         events = []
 
@@ -291,8 +294,8 @@ async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(calm_cl
 
 
 @pytest.mark.parametrize("whom", ["process", "all tasks"])
-async def test_cancelling_puts_running_jobs_back(calm_cluster, whom):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_cancelling_puts_running_jobs_back(node, whom):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(*numbers(5))
         before, running = asyncio.all_tasks(), asyncio.Barrier(4)
 
@@ -315,8 +318,9 @@ async def test_cancelling_puts_running_jobs_back(calm_cluster, whom):
         assert (counts.leased, counts.put_back, counts.waiting) == (0, 0, 5)
 
 
-async def test_a_queue_that_contradicts_the_worker_is_refused_before_any_job(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+@simulated(nodes=1)
+async def test_a_queue_that_contradicts_the_worker_is_refused_before_any_job(cluster):
+    async with raw_queue(cluster, letters=False) as queue:
         await queue.send(b"1")
         for settings, policy, why in (
             ({}, DeadLetter(queue.dead), "it has no named dead-letter topic"),
@@ -329,29 +333,32 @@ async def test_a_queue_that_contradicts_the_worker_is_refused_before_any_job(cal
         assert (await queue.until(waiting=1)).workers == 0
 
 
-async def test_what_does_not_exist_is_named(calm_cluster):
-    async with raw_queue(calm_cluster, create=False, letters=False) as queue:
+@simulated(nodes=1)
+async def test_what_does_not_exist_is_named(cluster):
+    async with raw_queue(cluster, create=False, letters=False) as queue:
         async with worker(queue) as consumer:
             with pytest.raises(UnknownTopicError, match=f"dead-letter topic '{queue.dead}' does not exist"):
                 await consumer.process(nothing, on_failure=DeadLetter(queue.dead))
-        async with Consumer(calm_cluster.bootstrap, queue=queue.name, topics=["nowhere"]) as consumer:
+        async with Consumer(cluster.bootstrap, queue=queue.name, topics=["nowhere"]) as consumer:
             with pytest.raises(UnknownTopicError, match="nowhere"):
                 await anext(consumer)
 
 
-async def test_deleting_the_topic_ends_process(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+@simulated()
+async def test_deleting_the_topic_ends_process(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer:
         await queue.send(b"1")
         running = asyncio.create_task(consumer.process(nothing))
         await queue.until(done=1)
-        async with Admin(calm_cluster.bootstrap) as admin:
+        async with Admin(cluster.bootstrap) as admin:
             await admin.delete_topic(queue.topic)
         with pytest.raises(UnknownTopicError):
             await running
 
 
-async def test_a_busy_worker_does_not_make_its_deleted_queue_again(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue, worker(queue) as consumer:
+@simulated()
+async def test_a_busy_worker_does_not_make_its_deleted_queue_again(cluster):
+    async with raw_queue(cluster, create=False) as queue, worker(queue) as consumer:
         await queue.send(b"1")
         seen, queue.node = [], await queue.coordinator()  # another node may not know the new queue yet
 
@@ -366,8 +373,9 @@ async def test_a_busy_worker_does_not_make_its_deleted_queue_again(calm_cluster)
 
 
 @pytest.mark.parametrize("is_made_again", [False, True])
-async def test_a_worker_that_holds_nothing_notices_the_deletion_of_its_queue(calm_cluster, is_made_again):
-    async with raw_queue(calm_cluster, create=False) as queue, worker(queue, ordered=True) as consumer:
+@simulated()
+async def test_a_worker_that_holds_nothing_notices_the_deletion_of_its_queue(cluster, is_made_again):
+    async with raw_queue(cluster, create=False) as queue, worker(queue, ordered=True) as consumer:
         await queue.send(b"1", b"2", b"3", key=b"k")
         consumer.done(await poll_exactly(consumer, 1))
         await consumer.commit()
@@ -385,12 +393,13 @@ async def test_a_worker_that_holds_nothing_notices_the_deletion_of_its_queue(cal
             await asyncio.wait_for(consumer.process(nothing, on_failure=DeadLetter(queue.dead)), PATIENCE_S)
 
 
-async def test_a_span_for_each_job(calm_cluster, monkeypatch):
+@simulated(nodes=1)
+async def test_a_span_for_each_job(cluster, monkeypatch):
     spans, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(spans))
     monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
-        async with Producer(calm_cluster.bootstrap, tracing=True) as producer:
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer:
+        async with Producer(cluster.bootstrap, tracing=True) as producer:
             await producer.send_and_wait(queue.topic, b"1")
         await process_until(queue, consumer, nothing, {"done": 1}, tracing=True)
     sent, processed = spans.get_finished_spans()
@@ -403,9 +412,9 @@ class Mail:
     to: str
 
 
-async def test_schemas_and_records_that_do_not_fit(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
-        async with Producer(calm_cluster.bootstrap, value_schema=Mail) as producer:
+async def test_schemas_and_records_that_do_not_fit(node):
+    async with raw_queue(node) as queue:
+        async with Producer(node.bootstrap, value_schema=Mail) as producer:
             for to in ("ada", "bob"):
                 await producer.send_and_wait(queue.topic, Mail(to))
                 await queue.send(b"junk")
@@ -425,8 +434,8 @@ async def test_schemas_and_records_that_do_not_fit(calm_cluster):
 
 @pytest.mark.parametrize("face", [Consumer, blocking.Consumer], ids=["asyncio", "blocking"])
 @pytest.mark.parametrize("kind", ["plain", "coroutine", "thread"])
-async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_each_kind_of_handler_may_settle_and_stop(node, face, kind):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(*numbers(3))
         consumer = worker(queue, face, request_timeout_ms=10_000)
 
@@ -460,8 +469,8 @@ async def test_each_kind_of_handler_may_settle_and_stop(calm_cluster, face, kind
         assert (counts.done, counts.delayed) == (0, 3)
 
 
-async def test_the_policy_leaves_out_a_job_that_a_quick_thread_has_settled(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+async def test_the_policy_leaves_out_a_job_that_a_quick_thread_has_settled(node):
+    async with raw_queue(node, letters=False) as queue:
         await queue.send(*numbers(1))
         consumer, skipped = worker(queue, Consumer), []
 
@@ -477,8 +486,9 @@ async def test_the_policy_leaves_out_a_job_that_a_quick_thread_has_settled(calm_
         assert (counts.failed, counts.skipped, skipped) == (1, 0, [])
 
 
-async def test_last_deliveries_after_another_workers_end_run_one_at_a_time(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+@simulated(nodes=1)
+async def test_last_deliveries_after_another_workers_end_run_one_at_a_time(cluster):
+    async with raw_queue(cluster, letters=False) as queue:
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
         await queue.send(*numbers(4))
         await queue.take_exactly(4, lease={"seconds": 1})
@@ -495,8 +505,9 @@ async def test_last_deliveries_after_another_workers_end_run_one_at_a_time(calm_
         assert held == [(2, 1)] * 4
 
 
-async def test_last_deliveries_after_ordinary_failures_run_side_by_side(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+@simulated(nodes=1)
+async def test_last_deliveries_after_ordinary_failures_run_side_by_side(cluster):
+    async with raw_queue(cluster, letters=False) as queue:
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
         await queue.send(*numbers(4))
         together = asyncio.Barrier(4)
@@ -514,8 +525,9 @@ async def test_last_deliveries_after_ordinary_failures_run_side_by_side(calm_clu
 # ---- by hand
 
 
-async def test_a_bad_job_that_ends_each_worker_takes_no_others_along(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue:
+@simulated(nodes=1)
+async def test_a_bad_job_that_ends_each_worker_takes_no_others_along(cluster):
+    async with raw_queue(cluster, letters=False) as queue:
         await queue.call("AlterQueue", settings={"max_deliveries": 2})
         await queue.send(*numbers(5))
         for count in (5, 5, 2, 2):
@@ -527,8 +539,9 @@ async def test_a_bad_job_that_ends_each_worker_takes_no_others_along(calm_cluste
         await queue.until(given_up=1, waiting=4)
 
 
-async def test_a_job_that_goes_back_untouched_loses_no_delivery(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_a_job_that_goes_back_untouched_loses_no_delivery(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer:
         await queue.send(b"1")
         job = await anext(consumer)
         with pytest.raises(InvalidRequestError, match="untouched"):
@@ -540,8 +553,8 @@ async def test_a_job_that_goes_back_untouched_loses_no_delivery(calm_cluster):
         await queue.until(delayed=1, put_back=0, leased=0)
 
 
-async def test_each_way_to_settle(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
+async def test_each_way_to_settle(node):
+    async with raw_queue(node) as queue:
         await queue.send(*numbers(5))
         async with worker(queue, client_id="ada") as consumer:
             done, again, later, bad, left = await poll_exactly(consumer, 5)
@@ -562,9 +575,10 @@ async def test_each_way_to_settle(calm_cluster):
         assert told((await queue.letters(1))[0], "message") == "é" * 512
 
 
-async def test_a_lease_that_has_ended_is_reported(calm_cluster, caplog):
+@simulated(nodes=1)
+async def test_a_lease_that_has_ended_is_reported(cluster, caplog):
     settings = {"lease_ms": 2000, "auto_extend_ms": 1}
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue, **settings) as consumer:
+    async with raw_queue(cluster, letters=False) as queue, worker(queue, **settings) as consumer:
         await queue.send(b"1", b"2")
         one, two = await poll_exactly(consumer, 2)
         await queue.until(expired=2)
@@ -578,8 +592,9 @@ async def test_a_lease_that_has_ended_is_reported(calm_cluster, caplog):
         await consumer.commit()
 
 
-async def test_short_and_cancelled_polls_lose_no_delivery(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_short_and_cancelled_polls_lose_no_delivery(cluster):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer:
         await queue.send(b"first")
         async with asyncio.timeout(PATIENCE_S):
             while not (jobs := await consumer.poll(timeout=0)):
@@ -592,8 +607,9 @@ async def test_short_and_cancelled_polls_lose_no_delivery(calm_cluster):
         assert [(job.value, job.deliveries) for job in await queue.take_exactly(1)] == [(b"second", 1)]
 
 
-async def test_a_delay_and_a_start_at_the_end(calm_cluster):
-    async with raw_queue(calm_cluster, create=False, letters=False) as queue:
+@simulated(nodes=1)
+async def test_a_delay_and_a_start_at_the_end(cluster):
+    async with raw_queue(cluster, create=False, letters=False) as queue:
         await queue.send(b"old")
         async with worker(queue, start="latest") as consumer:
             while not consumer._runtime.queue.is_fit or not (await queue.until()).workers:
@@ -602,14 +618,14 @@ async def test_a_delay_and_a_start_at_the_end(calm_cluster):
             header = not_before(timedelta(milliseconds=700))
             await queue.send(b"soon", headers=[header])
             assert (await anext(consumer)).value == b"soon"
-            assert time.time() * 1000 >= int(header[1])
+            assert cluster.time() * 1000 >= int(header[1])
 
 
 # ---- blocking
 
 
-async def test_the_blocking_consumer(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
+async def test_the_blocking_consumer(node):
+    async with raw_queue(node) as queue:
         await queue.send(*numbers(200))
         seen, lock = [], threading.Lock()
 

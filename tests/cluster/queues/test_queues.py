@@ -1,7 +1,6 @@
-"""QueueService on real nodes."""
+"""QueueService on real and simulated nodes."""
 
 import asyncio
-import time
 
 import pytest
 
@@ -9,7 +8,6 @@ from penstock.client import Admin, Consumer, Producer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
-from tests.cluster.conftest import CALM
 from tests.cluster.queues.queueing import (
     AGAIN,
     DONE,
@@ -23,6 +21,7 @@ from tests.cluster.queues.queueing import (
     raw_queue,
     seconds,
 )
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
 
@@ -42,8 +41,9 @@ async def refusal(call):
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
-async def test_any_node_gives_each_job_once(calm_cluster, node):
-    async with raw_queue(calm_cluster, 3, create=False) as queue:
+@simulated()
+async def test_any_node_gives_each_job_once(cluster, node):
+    async with raw_queue(cluster, 3, create=False) as queue:
         queue.node = node
         for partition in range(3):
             await queue.send(*numbers(100), partition=partition, key=b"k", headers=[("h", b"v")])
@@ -61,15 +61,17 @@ async def test_any_node_gives_each_job_once(calm_cluster, node):
         await queue.until(done=300, open=0)
 
 
-async def test_a_call_that_does_not_wait_gets_the_jobs_that_exist(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+@simulated()
+async def test_a_call_that_does_not_wait_gets_the_jobs_that_exist(cluster):
+    async with raw_queue(cluster, create=False) as queue:
         await queue.send(b"first")
         (job,) = await queue.take(text=True)
         assert job.value_text == "first"
 
 
-async def test_a_waiting_worker_gets_a_new_job_and_one_that_has_left_does_not(calm_cluster):
-    async with raw_queue(calm_cluster, 2) as queue:
+@simulated()
+async def test_a_waiting_worker_gets_a_new_job_and_one_that_has_left_does_not(cluster):
+    async with raw_queue(cluster, 2) as queue:
         queue.node = await queue.coordinator() % 3 + 1
         left = asyncio.create_task(queue.take(wait=50, worker="left"))
         while not (await queue.call("DescribeQueue")).workers:
@@ -80,8 +82,8 @@ async def test_a_waiting_worker_gets_a_new_job_and_one_that_has_left_does_not(ca
         assert [(job.value, job.deliveries) for job in await waiting] == [(b"new", 1)]
 
 
-async def test_each_settlement(calm_cluster):
-    async with raw_queue(calm_cluster, max_deliveries=2) as queue:
+async def test_each_settlement(node):
+    async with raw_queue(node, max_deliveries=2) as queue:
         await queue.send(*numbers(4))
         again, untouched, given_up, extended = await queue.take_exactly(4)
         assert await queue.settle([again], AGAIN) + await queue.settle([untouched], UNTOUCHED) == [OK, OK]
@@ -106,13 +108,14 @@ async def test_each_settlement(calm_cluster):
         assert sorted((job.value, job.deliveries) for job in await queue.take_exactly(2)) == [(b"0", 1), (b"2", 1)]
 
 
-async def test_a_lease_runs_out_and_the_last_delivery_is_given_alone(calm_cluster):
-    async with raw_queue(calm_cluster, max_deliveries=2, lease=seconds(1)) as queue:
+@simulated()
+async def test_a_lease_runs_out_and_the_last_delivery_is_given_alone(cluster):
+    async with raw_queue(cluster, max_deliveries=2, lease=seconds(1)) as queue:
         await queue.send(*numbers(2))
-        began = time.monotonic()
+        began = cluster.time()
         first = await queue.take_exactly(2)
         (held,) = await queue.take(wait=30, lease=seconds(60))
-        assert time.monotonic() - began >= 1
+        assert cluster.time() - began >= 1
         assert await queue.settle(first, EXTEND) == [LOST, LOST]
         assert await queue.settle([held]) == [OK]
         (poison,) = await queue.take_exactly(1)
@@ -120,8 +123,9 @@ async def test_a_lease_runs_out_and_the_last_delivery_is_given_alone(calm_cluste
         await queue.until(expired=3, done=1, given_up=1, open=0)
 
 
-async def test_keys_stay_in_order(calm_cluster):
-    async with raw_queue(calm_cluster, ordered=True) as queue:
+@simulated()
+async def test_keys_stay_in_order(cluster):
+    async with raw_queue(cluster, ordered=True) as queue:
         for key in (b"a", b"b", None):
             await queue.send(b"1", b"2", key=key)
         jobs = await queue.take_exactly(4)
@@ -136,23 +140,25 @@ async def test_keys_stay_in_order(calm_cluster):
         assert (response.results, [job.offset for job in response.jobs]) == ([OK], [1])
 
 
-async def test_delays(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
-        due_ms = time.time_ns() // 1_000_000 + 700
+@simulated()
+async def test_delays(cluster):
+    async with raw_queue(cluster) as queue:
+        due_ms = int(cluster.time() * 1000) + 700
         await queue.send(b"never", headers=[("penstock.not-before", b"%d" % (due_ms + 10**9))])
         await queue.send(b"soon", headers=[("penstock.not-before", b"%d" % due_ms)])
         (job,) = await queue.take(wait=30)
-        assert (job.value, time.time() * 1000 >= due_ms) == (b"soon", True)
-        began = time.time()
+        assert (job.value, cluster.time() * 1000 >= due_ms) == (b"soon", True)
+        began = cluster.time()
         await queue.settle([job], AGAIN, delay=seconds(0.3))
         assert values(await queue.take(wait=30)) == [b"soon"]
-        assert time.time() - began >= 0.299
+        assert cluster.time() - began >= 0.299
         await queue.until(delayed=1, waiting=1, leased=1)
 
 
-async def test_a_job_with_an_invalid_delay_is_a_dead_letter_with_its_cause(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
-        in_seconds = b"%d" % (time.time() + 3600)
+@simulated()
+async def test_a_job_with_an_invalid_delay_is_a_dead_letter_with_its_cause(cluster):
+    async with raw_queue(cluster) as queue:
+        in_seconds = b"%d" % (cluster.time() + 3600)
         await queue.send(b"later", headers=[("penstock.not-before", in_seconds)])
         await queue.send(b"now", headers=[("penstock.not-before", b"0")])
         assert values(await queue.take_exactly(1)) == [b"now"]
@@ -164,8 +170,9 @@ async def test_a_job_with_an_invalid_delay_is_a_dead_letter_with_its_cause(calm_
         assert values(await queue.take_exactly(1)) == [b"later"]
 
 
-async def test_only_committed_records_are_jobs(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, Producer(calm_cluster.bootstrap, transactional_id=queue.name) as own:
+@simulated()
+async def test_only_committed_records_are_jobs(cluster):
+    async with raw_queue(cluster) as queue, Producer(cluster.bootstrap, transactional_id=queue.name) as own:
         with pytest.raises(KeyError):  # noqa: PT012
             async with own.transaction() as transaction:
                 await (await transaction.send(queue.topic, b"aborted"))
@@ -177,8 +184,9 @@ async def test_only_committed_records_are_jobs(calm_cluster):
         await queue.until(waiting=0)
 
 
-async def test_a_full_queue_begins_no_further_jobs(calm_cluster):
-    async with raw_queue(calm_cluster, max_open=3) as queue:
+@simulated()
+async def test_a_full_queue_begins_no_further_jobs(cluster):
+    async with raw_queue(cluster, max_open=3) as queue:
         await queue.send(*numbers(5))
         jobs = await queue.take_exactly(3)
         assert not await queue.take()
@@ -188,8 +196,9 @@ async def test_a_full_queue_begins_no_further_jobs(calm_cluster):
         assert values(await queue.take_exactly(2)) == [b"3", b"4"]
 
 
-async def test_purge_spares_leased_and_newer_jobs(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
+@simulated()
+async def test_purge_spares_leased_and_newer_jobs(cluster):
+    async with raw_queue(cluster) as queue:
         await queue.send(*numbers(10))
         held, back, later = await queue.take_exactly(3, worker="ann")
         await queue.settle([back], AGAIN)
@@ -204,8 +213,9 @@ async def test_purge_spares_leased_and_newer_jobs(calm_cluster):
         await queue.until(purged=9, done=1, waiting=0)
 
 
-async def test_trimmed_records_vanish(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, Admin(calm_cluster.bootstrap) as admin:
+@simulated()
+async def test_trimmed_records_vanish(cluster):
+    async with raw_queue(cluster) as queue, Admin(cluster.bootstrap) as admin:
         await queue.send(*numbers(10))
         await queue.settle(await queue.take_exactly(2), AGAIN)
         await admin.trim_topic(queue.topic, {0: 7})
@@ -213,8 +223,9 @@ async def test_trimmed_records_vanish(calm_cluster):
         assert values(await queue.take_exactly(3)) == [b"7", b"8", b"9"]
 
 
-async def test_start_reset_and_the_state_for_backups(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+@simulated()
+async def test_start_reset_and_the_state_for_backups(cluster):
+    async with raw_queue(cluster, create=False) as queue:
         await queue.send(*numbers(5))
         await queue.call("CreateQueue", settings=pb.QueueSettings(start=pb.QUEUE_START_LATEST), topics=[queue.topic])
         assert (await queue.call("DescribeQueue")).partitions[0].start_offset == 5
@@ -232,8 +243,9 @@ async def test_start_reset_and_the_state_for_backups(calm_cluster):
         assert sorted(values(await queue.take_exactly(3))) == [b"1", b"3", b"4"]
 
 
-async def test_added_partitions_and_a_topic_that_is_made_again(calm_cluster):
-    async with raw_queue(calm_cluster, start=pb.QUEUE_START_LATEST) as queue, Admin(calm_cluster.bootstrap) as admin:
+@simulated()
+async def test_added_partitions_and_a_topic_that_is_made_again(cluster):
+    async with raw_queue(cluster, start=pb.QUEUE_START_LATEST) as queue, Admin(cluster.bootstrap) as admin:
         await admin.add_partitions(queue.topic, 2)
         await queue.send(b"added", partition=1)
         jobs = await queue.take_exactly(1)
@@ -244,8 +256,9 @@ async def test_added_partitions_and_a_topic_that_is_made_again(calm_cluster):
         assert await queue.settle(jobs) == [GONE]
 
 
-async def test_letters_wait_for_their_topic(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, Admin(calm_cluster.bootstrap) as admin:
+@simulated()
+async def test_letters_wait_for_their_topic(cluster):
+    async with raw_queue(cluster) as queue, Admin(cluster.bootstrap) as admin:
         await queue.send(b"bad")
         await admin.delete_topic(queue.dead)
         await queue.settle(await queue.take_exactly(1), GIVE_UP)
@@ -256,8 +269,9 @@ async def test_letters_wait_for_their_topic(calm_cluster):
         assert values(await queue.letters(1)) == [b"bad"]
 
 
-async def test_what_is_refused(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
+@simulated()
+async def test_what_is_refused(cluster):
+    async with raw_queue(cluster) as queue:
         for reason, call in (
             (Reason.INVALID_QUEUE_NAME, queue.take(queue="")),
             (Reason.UNKNOWN_TOPIC, queue.call("Take", topics=["no-such"])),
@@ -279,12 +293,12 @@ async def test_what_is_refused(calm_cluster):
         ):
             assert (await refusal(call)).reason is reason
         with pytest.raises(PenstockError, match="is a queue"):
-            async with Consumer(calm_cluster.bootstrap, group=queue.name, topics=[queue.topic]) as consumer:
+            async with Consumer(cluster.bootstrap, group=queue.name, topics=[queue.topic]) as consumer:
                 await consumer.poll()
 
 
-async def test_leases_and_settlements_outlive_their_coordinator(start_cluster):
-    cluster = start_cluster(**CALM)
+@simulated()
+async def test_leases_and_settlements_outlive_their_coordinator(cluster):
     async with raw_queue(cluster, 3, lease=seconds(600)) as queue:
         await queue.send(*numbers(30))
         jobs = await queue.take_exactly(20)
@@ -299,8 +313,8 @@ async def test_leases_and_settlements_outlive_their_coordinator(start_cluster):
         assert [one.counts.done for one in (await queue.call("ListQueues")).queues] == [20]
 
 
-async def test_a_new_queue_is_not_full_and_a_waiting_worker_gets_a_large_job(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+async def test_a_new_queue_is_not_full_and_a_waiting_worker_gets_a_large_job(node):
+    async with raw_queue(node, create=False) as queue:
         await queue.call("CreateQueue")
         assert not (await queue.call("DescribeQueue")).summary.full
         assert not await queue.take()

@@ -1,4 +1,4 @@
-"""The stream Work on real nodes, by the generated stub and by the Python worker."""
+"""The stream Work on real and simulated nodes, by the generated stub and by the Python worker."""
 
 import asyncio
 import contextlib
@@ -14,6 +14,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 from tests.cluster.queues.queueing import DONE, OK, PATIENCE_S, raw_queue, seconds
 from tests.cluster.queues.test_queue_workers import numbers, poll_exactly, worker
+from tests.simulation.scripted import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -86,11 +87,14 @@ async def test_an_error_ends_the_stream_and_later_requests_have_no_effect(cluste
         assert [job.deliveries for job in await queue.take_exactly(1)] == [1]
 
 
+@simulated()
 async def test_a_wait_ends_before_the_timeout_of_its_request(cluster):
     async with raw_queue(cluster, letters=False) as queue:
         await queue.take()
-        response = await ask(queue.stubs[1].Work(), request(queue, wait=seconds(45), timeout=seconds(2)))
-        assert response.waited.seconds < 45
+        stream = queue.stubs[1].Work()
+        response = await ask(stream, request(queue, wait=seconds(45), timeout=seconds(2)))
+        assert response.waited.seconds < 2
+        stream.cancel()
 
 
 async def test_a_stream_that_is_cancelled_while_it_waits_costs_no_delivery(cluster):
@@ -202,7 +206,7 @@ async def test_the_python_worker_goes_on_with_take_where_no_stream_opens(cluster
         assert not streams
 
 
-@pytest.mark.own_cluster
+@simulated()
 async def test_a_stream_outlives_the_coordinator_that_it_is_passed_on_to(cluster):
     async with raw_queue(cluster, letters=False, lease=seconds(3600)) as queue:
         await queue.send(*numbers(20))
@@ -213,3 +217,4 @@ async def test_a_stream_outlives_the_coordinator_that_it_is_passed_on_to(cluster
         cluster.stop([coordinator])
         seen += await work_off(queue, stream, 10)
         assert seen == [(value, 1) for value in numbers(20)]
+        stream.cancel()
