@@ -152,16 +152,15 @@ class HostPlatform:
 
     def choose_grpc(self, library: str) -> None:
         """Choose the gRPC of `server`, `channel` and `consensus`, by the setting `grpc_library`, and log it."""
-        self._is_grpc_on_loop = False
-        if library == "grpcio":
+        self._is_grpc_on_loop = library != "grpcio"
+        if not self._is_grpc_on_loop:
             _log.info("gRPC runs on grpcio %s, as grpc_library says", grpc.__version__)
             return
         try:
             _log.info("gRPC runs on the event loop, with nghttp2 %s", load_nghttp2())
         except MissingLibraryError as error:
-            _log.info("gRPC runs on grpcio %s, which is slower, for lack of nghttp2: %s", grpc.__version__, error)
-        else:
-            self._is_grpc_on_loop = True
+            _log.info("gRPC runs on the event loop, with h2, which is slower, for lack of nghttp2: %s", error)
+            logging.getLogger("hpack").setLevel(logging.INFO)  # at `debug` it logs each header, and so each token
 
     def server(
         self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = ()

@@ -60,10 +60,12 @@ class FloodedNode:
         plan = make_plan(ports[:2], security={"access_control": "on"}, limits=CALM | limits)
         plan = plan.with_schemas(ports[2:3]).with_console(ports[3:4]).with_metrics(ports[4:5])
         self.ports = replace(plan.nodes[0], kafka_port=ports[5])
+        if library == "h2":
+            self.ports = replace(self.ports, wrapper=("env", "PENSTOCK_PURE=1"))
         self.cluster = formatted(folder / "cluster", replace(plan, nodes=(self.ports,)))
         self.token = name_administrator(self.cluster.data_dir(1), "root", wall_ms())
         self._least_mib = CAP_BYTES >> 20
-        self._first = f'grpc_library = "{library}"\n'
+        self._first = 'grpc_library = "grpcio"\n' if library == "grpcio" else ""
         self._last = f"""
             [security.tls]
             certificate = "{own.certificate}"
@@ -184,7 +186,7 @@ class FloodedNode:
 
 @contextmanager
 def flooded_node(folder: Path, library: str = "nghttp2", **limits: int) -> Iterator[FloodedNode]:
-    """Run a node. Its files are removed unless the test has failed."""
+    """Run a node, for "h2" without its compiled modules. Its files are removed unless the test has failed."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 40 * CONNECTIONS)), hard))
     node = FloodedNode(folder, library, limits)

@@ -78,7 +78,15 @@ def publish_on_all(node: FloodedNode, crowd: list[grpc.Channel]) -> None:
     assert Counter(call.code() for call in calls) == {grpc.StatusCode.OK: len(crowd)}
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(CROWD, marks=[pytest.mark.nightly, needs_files(CROWD)])])
+@pytest.mark.parametrize(
+    ("library", "count"),
+    [
+        ("nghttp2", 300),
+        pytest.param("h2", 300, marks=pytest.mark.nightly),
+        pytest.param("nghttp2", CROWD, marks=[pytest.mark.nightly, needs_files(CROWD)]),
+    ],
+    indirect=["library"],
+)
 def test_quiet_channels_come_to_rest_after_a_restart(node: FloodedNode, count: int) -> None:
     port = node.ports.client_port
     print(f"without clients: {node.mib()} MiB")
@@ -204,6 +212,7 @@ def test_each_slow_login_that_has_begun_succeeds(tmp_path: Path, name: str) -> N
 
 @pytest.mark.nightly
 @needs_files(NodeLimits().quiet_connections + 500)
+@test_grpc.libraries
 def test_more_strangers_than_a_node_keeps_and_then_their_worst(node: FloodedNode) -> None:
     crowd = test_grpc.strangers(node, NodeLimits().quiet_connections + 500)
     with node.flooded(ALL_STRANGERS_MIB) as toll:

@@ -17,7 +17,7 @@ from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2, producer_service_pb2, topic_service_pb2, topic_service_pb2_grpc
 from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode, Toll, flooded_node
-from tests.nghttp2 import needs_nghttp2
+from tests.nghttp2 import OF_LOOP_CHANNELS, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, frame, message, reset
 
@@ -108,7 +108,8 @@ def other_frames(_: Headers) -> Iterator[bytes]:
 
 
 FLOODS = (packed, half_sent, resets, idle_calls, long_headers, unread_responses, other_frames)
-AT_NIGHT = (idle_calls, long_headers, other_frames)
+IN_CI = {"nghttp2": (packed, half_sent, resets, unread_responses), "h2": (half_sent, resets)}
+libraries = pytest.mark.parametrize("library", OF_LOOP_CHANNELS, indirect=True)
 
 
 class Crowd(NamedTuple):
@@ -186,10 +187,15 @@ def run(node: FloodedNode, crowd: Crowd, pieces: Iterable[bytes], toll: Toll, wo
     asyncio.run(flood(crowd, list(pieces), is_over))
 
 
-@needs_nghttp2
+def case(library: str, worst: Flood) -> object:
+    marks = [needs_nghttp2] * (library == "nghttp2") + [pytest.mark.nightly] * (worst not in IN_CI[library])
+    return pytest.param(library, worst, marks=marks)
+
+
 @pytest.mark.parametrize(
-    "worst", [pytest.param(flood, marks=pytest.mark.nightly if flood in AT_NIGHT else ()) for flood in FLOODS]
+    ("library", "worst"), [case(library, worst) for library in IN_CI for worst in FLOODS], indirect=["library"]
 )
+@pytest.mark.usefixtures("library")
 def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -> None:
     node = request.getfixturevalue("node" if worst in {long_headers, unread_responses} else "shared_node")
     with node.flooded() as toll:
@@ -197,13 +203,13 @@ def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -
 
 
 @pytest.fixture(scope="module")
-def node_of_users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FloodedNode]:
-    with flooded_node(tmp_path_factory.mktemp("users")) as running:
+def node_of_users(tmp_path_factory: pytest.TempPathFactory, library: str) -> Iterator[FloodedNode]:
+    with flooded_node(tmp_path_factory.mktemp("users"), library) as running:
         yield running
 
 
 @pytest.mark.nightly
-@needs_nghttp2
+@libraries
 @pytest.mark.parametrize("worst", [packed, resets, idle_calls, long_headers, other_frames])
 def test_callers_with_a_token_whose_floods_peak_early(node_of_users: FloodedNode, worst: Flood) -> None:
     with node_of_users.flooded(USERS_MIB) as toll:
@@ -211,7 +217,7 @@ def test_callers_with_a_token_whose_floods_peak_early(node_of_users: FloodedNode
 
 
 @pytest.mark.nightly
-@needs_nghttp2
+@libraries
 @pytest.mark.parametrize("worst", [half_sent, unread_responses, many_records, unread_refusals])
 def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
     with node.flooded(USERS_MIB) as toll:
@@ -219,7 +225,7 @@ def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
 
 
 @pytest.mark.nightly
-@needs_nghttp2
+@libraries
 def test_consumers_that_take_nothing(node: FloodedNode) -> None:
     for _ in range(8):
         node.write(bytes(900_000))
@@ -239,7 +245,7 @@ def test_consumers_that_take_nothing(node: FloodedNode) -> None:
 
 
 @pytest.mark.nightly
-@needs_nghttp2
+@libraries
 def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(node: FloodedNode) -> None:
     context = node.nodes.issue("other", "elsewhere.example").context(node.nodes.path)
     context.set_alpn_protocols(["h2"])
@@ -249,7 +255,9 @@ def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(node: Fl
             run(node, Crowd(node.ports.peer_port, context, STRANGERS), worst(forward), toll, 2)
 
 
-@pytest.mark.parametrize("library", [pytest.param("nghttp2", marks=needs_nghttp2), "grpcio"])
+@pytest.mark.parametrize(
+    "library", [pytest.param("nghttp2", marks=needs_nghttp2), "grpcio", pytest.param("h2", marks=pytest.mark.nightly)]
+)
 def test_a_request_is_neither_unpacked_before_its_caller_is_known_nor_parsed_if_it_has_too_many_records(
     tmp_path: Path, library: str
 ) -> None:

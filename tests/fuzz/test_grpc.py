@@ -21,7 +21,7 @@ from penstock.protocol.loop_grpc.headers import request_block
 from penstock.protocol.loop_grpc.messages import Inbox
 from penstock.protocol.loop_grpc.options import limits_of
 from tests.fuzz.damage import damaged
-from tests.nghttp2 import needs_nghttp2
+from tests.nghttp2 import OF_LOOP_CHANNELS, http2_by, needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import frame, message
 
@@ -127,10 +127,12 @@ def _run(scenario: Callable[[], Coroutine[None, None, None]]) -> None:
     assert not errors
 
 
+@pytest.mark.parametrize("library", OF_LOOP_CHANNELS)
 @given(_conversations(st.builds(ends.fields, METHODS, MORE)), CUTS)
-def test_the_server(data: bytes, cuts: list[int]) -> None:
+def test_the_server(library: str, data: bytes, cuts: list[int]) -> None:
     async def scenario() -> None:
-        server, service, wire = new_server(on_loop=True), ends.Service(), Wire()
+        with http2_by(library):
+            server, service, wire = new_server(on_loop=True), ends.Service(), Wire()
         server.add_generic_rpc_handlers((service.handler(),))
         await server.start()
         server.take_transport(wire, ends.PREFACE + frame(ends.SETTINGS))

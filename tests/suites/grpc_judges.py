@@ -1,5 +1,6 @@
-"""h2spec and gRPC's interoperability client, against a node's server on the event loop, with TLS and without.
+"""h2spec and gRPC's interoperability client, against a node's server on the event loop.
 
+It runs with each library for HTTP/2, with TLS and without.
 grpc_tools/go.mod pins both. The server has a node's limits and ports, and the service that the client expects.
 """
 
@@ -8,6 +9,7 @@ import re
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple
 from xml.etree import ElementTree as ET
@@ -25,6 +27,7 @@ from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import ClientTlsSettings
 from penstock.protocol.http2.library import MissingLibraryError, load_nghttp2
 from tests.certificates import Authority
+from tests.nghttp2 import http2_by
 from tests.suites import running
 from tests.suites.results import Outcome, Result
 
@@ -44,6 +47,7 @@ _CODES = {code.value[0]: code for code in grpc.StatusCode}
 class Target(NamedTuple):
     """Where the server listens."""
 
+    name: str
     port: int
     ca: Path | None
     """None: without TLS."""
@@ -54,7 +58,7 @@ def run_h2spec() -> list[Result]:
     program = _built("github.com/summerwind/h2spec/cmd/h2spec")
 
     def judge(target: Target) -> Iterator[Result]:
-        name = "h2spec-tls" if target.ca else "h2spec"
+        name = f"h2spec-{target.name.replace('/', '-')}"
         report = running.FOLDER / f"{name}.xml"
         report.unlink(missing_ok=True)
         command = [program, "--strict", f"--host={LOOPBACK}", f"--port={target.port}", f"--junit-report={report}"]
@@ -104,22 +108,25 @@ def _against_server(handlers: Sequence[Any], judge: Callable[[Target], Iterator[
     except MissingLibraryError as error:
         raise running.UnavailableError(f"gRPC cannot run on the event loop: {error}") from error
 
-    async def serve(kind: str, tls: ClientListenerTls | None, ca: Path | None) -> list[Result]:
-        server, (port,) = new_server(on_loop=True), free_ports(1)
+    async def serve(library: str, tls: ClientListenerTls | None, ca: Path | None) -> list[Result]:
+        with http2_by(library):
+            server, (port,) = new_server(on_loop=True), free_ports(1)
+        name = f"{library}/{'tls' if tls else 'plain'}"
         server.add_generic_rpc_handlers(handlers)
         listener = GrpcListener(server, Endpoint(LOOPBACK, port), "listen.client", tls)
         await listener.start()
         try:
-            found = await asyncio.to_thread(list, judge(Target(port, ca)))
+            found = await asyncio.to_thread(list, judge(Target(name, port, ca)))
         finally:
             await listener.stop(None)
-        return [Result(f"{kind}/{one.test}", one.outcome, one.said) for one in found]
+        return [Result(f"{name}/{one.test}", one.outcome, one.said) for one in found]
 
     with tempfile.TemporaryDirectory() as folder, asyncio.Runner(loop_factory=NodeEventLoop) as runner:
         authority = Authority(Path(folder))
         files = authority.issue("node")
         tls = ClientListenerTls(ClientTlsSettings(files.certificate, files.key))
-        return runner.run(serve("plain", None, None)) + runner.run(serve("tls", tls, authority.path))
+        ways = product(("nghttp2", "h2"), ((None, None), (tls, authority.path)))
+        return [result for library, security in ways for result in runner.run(serve(library, *security))]
 
 
 class _InteropService:

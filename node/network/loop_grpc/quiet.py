@@ -1,7 +1,7 @@
 """A gRPC connection before its first call, at a node that demands credentials (ADR 60). Loop thread only.
 
 Only a call can show credentials, and a channel may have none to make for hours. If its connection were ended, it would
-connect again at once. So a *quiet* connection may stay, and is kept cheap: it has no session of nghttp2 and no timer.
+connect again at once. So a *quiet* connection may stay, and is kept cheap: it has no session of HTTP/2 and no timer.
 This module only acknowledges settings and pings. It keeps the client's greeting for the session, which checks it later.
 """
 

@@ -38,7 +38,7 @@ from penstock.node.process.shares import gets_share, with_headroom
 from penstock.protocol.address import Address, unmapped
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.http2.connection import ALL_FRAMES, LINGER_S, Http2Connection
-from penstock.protocol.http2.library import nghttp2_session
+from penstock.protocol.http2.library import server_sessions
 from penstock.protocol.http2.session import PING_ACK, ErrorCode, ServerSession
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.protocol.loop_grpc.headers import (
@@ -112,6 +112,7 @@ class LoopServer(grpc.aio.Server):
 
     def __init__(self, interceptors: Sequence[grpc.aio.ServerInterceptor], options: ChannelOptions) -> None:
         self.limits = limits_of(options)
+        self.new_session = server_sessions()
         self.shared = SharedLimits(NodeBudget(), lambda _: True)
         self.connections: set[_ServerConnection] = set()
         self.users = Counter[str]()
@@ -313,7 +314,7 @@ class _ServerConnection(Http2Connection[ServerSession]):
     )
 
     def __init__(self, server: LoopServer, *, is_secure: bool = False, promise: Promise = FIRST_CALL) -> None:
-        super().__init__(server.limits.connection, partial(nghttp2_session, is_server=True))
+        super().__init__(server.limits.connection, server.new_session)
         self._server, self._memory = server, server.shared.memory
         self._is_secure, self._promise = is_secure, promise
         self._caller: Caller

@@ -32,11 +32,11 @@ until = partial(waiting.until, timeout_s=None, every_s=0.002)
 
 
 class RealWorld:
-    """gRPC on loopback. Each end is by "grpcio" or by "nghttp2", and the client also by "h2"."""
+    """gRPC on loopback. Each end is by "grpcio", "nghttp2" or "h2"."""
 
     def __init__(self, client: str = "grpcio", server: str = "grpcio") -> None:
-        self._is_channel_on_loop, self._is_server_on_loop = client != "grpcio", server == "nghttp2"
-        self._client = client
+        self._is_channel_on_loop, self._is_server_on_loop = client != "grpcio", server != "grpcio"
+        self._client, self._server_library = client, server
         self._port = 0
         self._channels: list[Any] = []
         self._server: Any = None
@@ -55,9 +55,10 @@ class RealWorld:
 
     async def start(self, *handlers: Any, with_status: bool = False) -> None:
         interceptors = (ErrorStatusInterceptor(),) if with_status else ()
-        self._server = (LoopServer if self._is_server_on_loop else grpc.aio.server)(
-            interceptors=interceptors, options=SERVER_OPTIONS
-        )
+        with http2_by(self._server_library):
+            self._server = (LoopServer if self._is_server_on_loop else grpc.aio.server)(
+                interceptors=interceptors, options=SERVER_OPTIONS
+            )
         self._server.add_generic_rpc_handlers(handlers)
         self._port = self._server.add_insecure_port(f"127.0.0.1:{self._port}")
         await self._server.start()

@@ -23,7 +23,7 @@ State = grpc.ChannelConnectivity
 World = Any
 
 
-PAIRS = ("nghttp2-nghttp2", "grpcio-nghttp2", "nghttp2-grpcio", "h2-nghttp2", "h2-grpcio")
+PAIRS = ("nghttp2-nghttp2", "grpcio-nghttp2", "nghttp2-grpcio", "h2-nghttp2", "h2-grpcio", "grpcio-h2", "h2-h2")
 """Client and server."""
 
 

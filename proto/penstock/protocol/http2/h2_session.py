@@ -1,19 +1,17 @@
-"""A client's HTTP/2 session by the library h2, which is pure Python. See `session.Session` for the methods. No IO.
+"""An HTTP/2 session by the library h2, which is pure Python. See `session.Session` for the methods. No IO.
 
 h2 refuses every frame after a GOAWAY, although the streams that the server has taken may finish (RFC 9113, 6.8). So
-this module finds where frames begin, and keeps that one kind from h2. It also holds what h2 would refuse to send yet:
-data beyond a window, and streams beyond the server's limit.
+this module keeps that kind of frame from h2. It also holds what h2 would refuse to send yet: data beyond a window, and
+streams beyond the server's limit. h2 gets one frame at a time, so its streams and those here are always in step.
 """
 
-import struct
-from contextlib import suppress
+from collections import OrderedDict
 
 from h2 import events as h2_events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.exceptions import H2Error, NoSuchStreamError
-from h2.settings import SettingCodes, Settings
+from h2.exceptions import H2Error
 
+from penstock.protocol.http2.frames import ACK, LAST_STREAM, Frame, FrameReader, Kind
+from penstock.protocol.http2.h2_connection import LeanConnection
 from penstock.protocol.http2.session import (
     CLOSED,
     DATA,
@@ -32,104 +30,92 @@ from penstock.protocol.http2.session import (
 
 CONNECTION_WINDOW_BYTES = 1 << 30
 """It is refilled on arrival: only the windows of streams hold senders back."""
-MAX_UNANSWERED_FRAMES = 10_000
-"""The most frames other than DATA between two calls of `output`, plus two for each stream. h2 may queue an answer to
-each, so this limits a server that asks but does not read."""
-_FRAME_HEADER = struct.Struct(">IBI")
-"""The length in three bytes and the type in one, the flags, and the stream (RFC 9113, 4.1)."""
-_DATA_FRAME, _SETTINGS_FRAME, _GOAWAY_FRAME = 0, 4, 7
-_GOAWAY_BYTES = 8
-_LAST_STREAM = (1 << 31) - 1
+MAX_QUEUED_FRAMES = 10_000
+"""The most frames that wait for `output`, plus two for each stream. This limits a peer that asks but does not read."""
+MAX_SETTINGS = 32
+"""The most entries in one SETTINGS."""
+_SETTING_BYTES = 6
+_KNOWN_SETTINGS = range(1, 7)
+"""Those of RFC 9113, 6.5.2. h2 would keep all others for as long as the connection lasts."""
 _NOTHING = memoryview(b"")
 
 
-class _Stream:
-    """What a stream has yet to send, and which sides have ended it."""
+class Stream:
+    """What a stream has yet to send, in that order, and which sides have ended it."""
 
-    __slots__ = ("has_ended", "is_ending", "is_watched", "peer_has_ended", "unsent")
+    __slots__ = ("body", "has_ended", "head", "headers", "is_ending", "is_watched", "peer_has_ended", "trailers")
 
-    def __init__(self) -> None:
-        self.unsent = _NOTHING
+    def __init__(self, headers: bytes = b"") -> None:
+        self.headers, self.head, self.body, self.trailers = headers, b"", _NOTHING, b""
         self.is_watched = self.is_ending = self.has_ended = self.peer_has_ended = False
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the data that waits."""
+        return len(self.head) + len(self.body)
+
+    def take(self, size: int) -> bytes | memoryview:
+        """Remove and return the next data, of this size at most."""
+        head, self.head = self.head[:size], self.head[size:]
+        size -= len(head)
+        body, self.body = self.body[:size], self.body[size:] or _NOTHING
+        return head + body if head else body
 
 
 class H2Session:
-    """The client's end of a connection."""
+    """The client's end of a connection, and what the server's end has in common with it."""
 
     def __init__(self, events: Events, limits: SessionLimits) -> None:
-        window_bytes, self._frame_bytes, header_list_bytes, streams = limits
-        # h2's checks of fields would end the whole connection, and refuse values that gRPC allows.
-        config = H2Configuration(
-            validate_inbound_headers=False,
-            validate_outbound_headers=False,
-            normalize_inbound_headers=False,
-            normalize_outbound_headers=False,
-        )
-        self._h2 = H2Connection(config)
-        self._h2.local_settings = Settings(
-            initial_values={
-                SettingCodes.INITIAL_WINDOW_SIZE: window_bytes,
-                SettingCodes.MAX_FRAME_SIZE: self._frame_bytes,
-                SettingCodes.MAX_HEADER_LIST_SIZE: header_list_bytes,
-                SettingCodes.MAX_CONCURRENT_STREAMS: streams,
-                SettingCodes.ENABLE_PUSH: 0,
-            }
-        )
-        self._h2.max_inbound_frame_size = self._frame_bytes
+        _, frame_bytes, self._header_list_bytes, _ = limits
+        self._events, self._reader = events, FrameReader(frame_bytes)
+        self._streams: dict[int, Stream] = {}
+        self._unopened = OrderedDict[int, Stream]()
+        """The streams that h2 does not know yet, in the order of their numbers."""
+        self._due = OrderedDict[int, Stream]()
+        """The open streams that have headers or their end to send, which no window holds back."""
+        self._flowing = OrderedDict[int, Stream]()
+        """The open streams that have data to send, in the order of their turns. One leaves if its window is used up."""
+        self._queued: list[bytes] = []
+        """The frames for the next `output`."""
+        self._next_number = 1
+        self._unreturned_bytes = 0
+        self._is_leaving = self._has_left = False
+        self._h2 = self._connect(limits)
         self._h2.initiate_connection()
         self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
-        self._events = events
-        self._header_list_bytes = header_list_bytes
-        self._streams: dict[int, _Stream] = {}
-        self._unopened: dict[int, bytes] = {}
-        """The header blocks of those streams that h2 does not know yet, in the order of their numbers."""
-        self._due: dict[int, _Stream] = {}
-        """The open streams that have something to send, in the order of their turns."""
-        self._next_number = 1
-        self._partial = b""
-        """The start of a frame that has not arrived whole."""
-        self._unanswered_frames = self._unreturned_bytes = 0
-        self._is_greeted = self._is_leaving = self._has_left = False
+        self._collect()
+
+    def _connect(self, limits: SessionLimits) -> LeanConnection:
+        return LeanConnection(limits, is_client=True)
+
+    def _collect(self) -> int:
+        """Queue what h2 has written, and return its size."""
+        if frames := self._h2.data_to_send():
+            self._queued.append(frames)
+        return len(frames)
 
     # ---- receiving
 
     def receive(self, data: bytes | memoryview, _most_frames: int, /) -> tuple[int, int]:
         """Take all of the data: only servers ration frames."""
-        if not self._has_left:
-            try:
-                self._take_frames(self._partial + data)
-            except H2Error as error:
-                raise ConnectionError(str(error) or type(error).__name__) from error
+        rest = memoryview(data)
+        try:
+            while rest and not self._has_left:
+                frame, size = self._reader.take(rest)
+                rest = rest[size:]
+                if frame is not None:
+                    self._on_frame(frame)
+        except H2Error as error:
+            raise ConnectionError(str(error) or type(error).__name__) from error
         return len(data), 0
 
-    def _take_frames(self, data: bytes) -> None:
-        start = at = 0
-        while len(data) - at >= _FRAME_HEADER.size:
-            first, _, stream = _FRAME_HEADER.unpack_from(data, at)
-            size, kind = divmod(first, 256)
-            self._check_frame(size, kind, stream)
-            end = at + _FRAME_HEADER.size + size
-            if end > len(data):
-                break
-            self._unanswered_frames += kind != _DATA_FRAME
-            if kind == _GOAWAY_FRAME:
-                self._pass_on(data[start:at])
-                self._on_goaway(int.from_bytes(data[end - size : end - size + 4]) & _LAST_STREAM)
-                start = end
-            at = end
-        self._partial = data[at:]
-        self._pass_on(data[start:at])
-
-    def _check_frame(self, size: int, kind: int, stream: int) -> None:
-        if not self._is_greeted and kind != _SETTINGS_FRAME:
-            raise ConnectionError("the first frame is not SETTINGS")
-        self._is_greeted = True
-        if size > self._frame_bytes:
-            raise ConnectionError(f"a frame has {size} bytes, of {self._frame_bytes} at most")
-        if kind == _GOAWAY_FRAME and (size < _GOAWAY_BYTES or stream & _LAST_STREAM):
-            raise ConnectionError("a GOAWAY is malformed")
-        if self._unanswered_frames > MAX_UNANSWERED_FRAMES + 2 * len(self._streams):
-            raise ConnectionError("too many frames wait to be sent")
+    def _on_frame(self, frame: Frame) -> None:
+        if frame.kind == Kind.GOAWAY:
+            self._on_goaway(int.from_bytes(frame.payload[:4]) & LAST_STREAM)
+        elif frame.kind == Kind.SETTINGS and not frame.flags & ACK:
+            self._pass_on(frame._replace(payload=_known_settings(frame.payload)))
+        elif frame.kind <= Kind.CONTINUATION:
+            self._pass_on(frame)
 
     def _on_goaway(self, last_taken: int) -> None:
         self._is_leaving = True
@@ -137,121 +123,141 @@ class H2Session:
         for number in [number for number in self._streams if number > last_taken or number in self._unopened]:
             self._close(number, ErrorCode.REFUSED_STREAM)
 
-    def _pass_on(self, frames: bytes) -> None:
-        events = self._h2.receive_data(frames)
-        # h2 is already past all these frames, so nothing is sent on a stream until each event is noted.
-        refused = [reset for event in events if (reset := self._on_event(event)) is not None]
-        for number, code in refused:
-            with suppress(NoSuchStreamError):  # a later frame has closed it
-                self._h2.reset_stream(number, code)
+    def _pass_on(self, frame: Frame) -> None:
+        for event in self._h2.receive_data(frame.serialize()):
+            self._on_event(event)
+        if self._collect() and len(self._queued) > MAX_QUEUED_FRAMES + 2 * len(self._streams):
+            raise ConnectionError("too many frames wait to be sent")
+
+    def _on_event(self, event: h2_events.Event) -> None:
+        match event:
+            case h2_events.DataReceived():
+                self._on_data(event)
+            case h2_events.StreamEnded() if (stream := self._streams.get(event.stream_id)) is not None:
+                stream.peer_has_ended = True
+                self._close_if_ended(event.stream_id, stream)
+            case h2_events.RequestReceived() | h2_events.ResponseReceived() | h2_events.TrailersReceived():
+                self._on_headers(event.stream_id, is_last=event.stream_ended is not None)
+            case h2_events.WindowUpdated() if (stream := self._streams.get(event.stream_id)) is not None:
+                self._mark(event.stream_id, stream)
+            case h2_events.StreamReset():
+                self._close(event.stream_id, int(event.error_code))
+            case h2_events.RemoteSettingsChanged():
+                self._events.append((SETTINGS, 0, 0))
+                for number, stream in self._streams.items():  # their windows may have grown
+                    self._mark(number, stream)
+            case h2_events.PingAckReceived():
+                self._events.append((PING_ACK, 0, 0))
+
+    def _on_data(self, event: h2_events.DataReceived) -> None:
+        if event.data:
+            self._report(DATA, event.stream_id, event.data)
+        if event.stream_ended:
+            self._report(END, event.stream_id, 0)
+        self._unreturned_bytes += event.flow_controlled_length
         if self._unreturned_bytes > CONNECTION_WINDOW_BYTES // 2:
             self._h2.increment_flow_control_window(self._unreturned_bytes)
             self._unreturned_bytes = 0
 
-    def _on_event(self, event: h2_events.Event) -> tuple[int, ErrorCode] | None:
-        """Report an event of h2. Return a stream that must be reset, with the code."""
-        if isinstance(event, h2_events.DataReceived):
-            self._unreturned_bytes += event.flow_controlled_length
-            if event.data:
-                self._report(DATA, event.stream_id, event.data)
-            if event.stream_ended:
-                self._report(END, event.stream_id, 0)
-        elif isinstance(event, h2_events.ResponseReceived | h2_events.TrailersReceived):
-            return self._on_headers(event)
-        elif isinstance(event, h2_events.StreamEnded):
-            if (stream := self._streams.get(event.stream_id)) is not None:
-                stream.peer_has_ended = True
-                self._close_if_ended(event.stream_id, stream)
-        elif isinstance(event, h2_events.StreamReset):
-            self._close(event.stream_id, int(event.error_code))
-        elif isinstance(event, h2_events.RemoteSettingsChanged):
-            self._events.append((SETTINGS, 0, 0))
-        elif isinstance(event, h2_events.PingAckReceived):
-            self._events.append((PING_ACK, 0, 0))
-        return None
-
-    def _on_headers(
-        self, event: h2_events.ResponseReceived | h2_events.TrailersReceived
-    ) -> tuple[int, ErrorCode] | None:
-        fields = event.headers
-        block = b"".join([b"\n%b\0%b" % (name, value) for name, value in fields])
+    def _on_headers(self, number: int, *, is_last: bool) -> None:
+        fields = self._h2.decoder.fields
+        block = b"".join([b"\n%b\0%b" % field for field in fields])
         if len(block) + 30 * len(fields) > self._header_list_bytes:  # RFC 9113, 6.5.2 counts 32 for each field
-            code = ErrorCode.ENHANCE_YOUR_CALM
+            self.reset(number, ErrorCode.ENHANCE_YOUR_CALM)
         elif block.count(b"\n") + block.count(b"\0") != 2 * len(fields):
-            code = ErrorCode.PROTOCOL_ERROR
+            self.reset(number, ErrorCode.PROTOCOL_ERROR)
         else:
-            self._report(LAST_HEADERS if event.stream_ended else HEADERS, event.stream_id, block)
-            return None
-        self._close(event.stream_id, code)
-        return event.stream_id, code
+            self._report(LAST_HEADERS if is_last else HEADERS, number, block)
 
     def _report(self, kind: int, number: int, value: object) -> None:
         if number in self._streams:
             self._events.append((kind, number, value))
 
-    def _close_if_ended(self, number: int, stream: _Stream) -> None:
+    def _close_if_ended(self, number: int, stream: Stream) -> None:
         if stream.has_ended and stream.peer_has_ended:
             self._close(number, ErrorCode.NO_ERROR)
 
     def _close(self, number: int, code: int) -> None:
         self._report(CLOSED, number, int(code))
-        for streams in (self._streams, self._unopened, self._due):
+        for streams in (self._streams, self._unopened, self._due, self._flowing):
             streams.pop(number, None)
+        self._h2.drop_closed_streams(len(self._streams))
+
+    def _leave(self) -> None:
+        """Drop all streams, after a GOAWAY that ends the connection."""
+        self._has_left = True
+        for streams in (self._streams, self._unopened, self._due, self._flowing):
+            streams.clear()
 
     # ---- sending
 
     def output(self) -> bytes:
         """See Session. Streams take turns, a frame each."""
-        self._unanswered_frames = size = 0
+        size = 0
         try:
-            self._open_streams()
-            while self._due and size < FULL_OUTPUT_BYTES:
-                before = size
-                for number, stream in list(self._due.items()):
-                    if size < FULL_OUTPUT_BYTES:
-                        size += self._send_frame(number, stream)
-                if size == before:
-                    break
+            while size < FULL_OUTPUT_BYTES and self._send_next(FULL_OUTPUT_BYTES - size):
+                size += self._collect()
         except H2Error as error:
             raise ConnectionError(str(error) or type(error).__name__) from error
-        return self._h2.data_to_send()
+        queued, self._queued = self._queued, []
+        return b"".join(queued)
 
-    def _open_streams(self) -> None:
-        while self._unopened:
-            if len(self._streams) - len(self._unopened) >= self._h2.remote_settings.max_concurrent_streams:
-                return
-            number = next(iter(self._unopened))
-            fields = self._unopened.pop(number).split(b"\n")[1:]
-            self._h2.send_headers(number, [field.partition(b"\0")[::2] for field in fields])
-            self._mark(number, self._streams[number])
+    def _send_next(self, room: int) -> bool:
+        """Give the next stream its turn, for `room` bytes of data at most. False: none can send."""
+        if (
+            self._unopened
+            and len(self._streams) - len(self._unopened) < self._h2.remote_settings.max_concurrent_streams
+        ):
+            self._send_headers_or_end(*self._unopened.popitem(last=False))
+        elif self._due:
+            self._send_headers_or_end(*self._due.popitem(last=False))
+        elif self._flowing and self._h2.outbound_flow_control_window > 0:
+            self._send_data(*self._flowing.popitem(last=False), room)
+        else:
+            return False
+        return True
 
-    def _send_frame(self, number: int, stream: _Stream) -> int:
-        """Send the stream's next DATA, if the windows allow it. Return the size of the frame."""
-        most_bytes = max(0, min(self._h2.local_flow_control_window(number), self._h2.max_outbound_frame_size))
-        if stream.unsent and not most_bytes:
-            return 0
-        piece, stream.unsent = stream.unsent[:most_bytes], stream.unsent[most_bytes:] or _NOTHING
-        stream.has_ended = stream.is_ending and not stream.unsent
-        if piece:
-            self._h2.send_data(number, piece, end_stream=stream.has_ended)
+    def _send_headers_or_end(self, number: int, stream: Stream) -> None:
+        if stream.headers:
+            block, stream.headers = stream.headers, b""
+        else:
+            block = stream.trailers
+            stream.has_ended = True
+        if block:
+            fields = [field.partition(b"\0")[::2] for field in block.split(b"\n")[1:]]
+            self._h2.send_headers(number, fields, end_stream=stream.has_ended)
         else:
             self._h2.end_stream(number)
-        del self._due[number]
         self._mark(number, stream)
-        if stream.is_watched and not stream.unsent:
+        self._close_if_ended(number, stream)
+
+    def _send_data(self, number: int, stream: Stream, room: int) -> None:
+        room = min(room, self._h2.local_flow_control_window(number), self._h2.max_outbound_frame_size)
+        if room <= 0:
+            return
+        piece = stream.take(room)
+        is_all = not stream.unsent_bytes
+        stream.has_ended = is_all and stream.is_ending and not stream.trailers
+        self._h2.send_data(number, piece, end_stream=stream.has_ended)
+        if is_all and stream.is_watched:
             stream.is_watched = False
             self._report(SENT, number, 0)
+        self._mark(number, stream)
         self._close_if_ended(number, stream)
-        return _FRAME_HEADER.size + len(piece)
 
-    def _mark(self, number: int, stream: _Stream) -> None:
-        if (stream.unsent or stream.is_ending) and not stream.has_ended and number not in self._unopened:
+    def _mark(self, number: int, stream: Stream) -> None:
+        """Put a stream in line for what it has to send next."""
+        if stream.has_ended or number in self._unopened:
+            return
+        if stream.unsent_bytes and not stream.headers:
+            self._flowing[number] = stream
+        elif stream.headers or stream.is_ending:
             self._due[number] = stream
 
     def request(self, block: bytes, /) -> int:
         """See Session."""
         number, self._next_number = self._next_number, self._next_number + 2
-        self._streams[number], self._unopened[number] = _Stream(), block
+        self._streams[number] = self._unopened[number] = Stream(block)
         if self._is_leaving:
             self._close(number, ErrorCode.REFUSED_STREAM)
         return number
@@ -259,23 +265,23 @@ class H2Session:
     def send(self, stream: int, head: bytes, body: bytes, /) -> None:
         """See Session."""
         if (found := self._streams.get(stream)) is not None:
-            if found.unsent or found.is_ending:
+            if found.unsent_bytes or found.is_ending:
                 raise ValueError(f"stream {stream} still sends, or has been ended")
-            found.unsent = memoryview(head + body)
+            found.head, found.body = head, memoryview(body)
             self._mark(stream, found)
 
-    def end(self, stream: int, /) -> None:
-        """See Session."""
-        if (found := self._streams.get(stream)) is not None:
-            found.is_ending = True
+    def end(self, stream: int, trailers: bytes = b"", /) -> None:
+        """See Session and ServerSession."""
+        if (found := self._streams.get(stream)) is not None and not found.is_ending:
+            found.is_ending, found.trailers = True, trailers
             self._mark(stream, found)
 
     def watch_unsent(self, stream: int, /) -> int:
         """See Session."""
         if (found := self._streams.get(stream)) is None:
             return 0
-        found.is_watched = bool(found.unsent)
-        return len(found.unsent)
+        found.is_watched = bool(found.unsent_bytes)
+        return found.unsent_bytes
 
     def _is_open(self, number: int) -> bool:
         return number in self._streams and number not in self._unopened
@@ -288,25 +294,34 @@ class H2Session:
         """See Session."""
         if self._is_open(stream) and not self._streams[stream].peer_has_ended:
             self._h2.increment_flow_control_window(size, stream)
+            self._collect()
 
     def reset(self, stream: int, code: int, /) -> None:
         """See Session."""
-        if self._is_open(stream):
+        if self._is_open(stream) and not self._h2.streams[stream].closed:  # the frame at hand may have closed it
             self._h2.reset_stream(stream, code)
+            self._collect()
         self._close(stream, code)
 
     def ping(self) -> None:
         """See Session."""
         if not self._has_left:
             self._h2.ping(bytes(8))
+            self._collect()
 
     def goaway(self, reason: bytes, /) -> None:
         """See Session. h2 sends nothing after that, so the streams are dropped."""
         self._h2.close_connection(additional_data=reason)
-        self._has_left = True
-        for streams in (self._streams, self._unopened, self._due):
-            streams.clear()
+        self._collect()
+        self._leave()
 
     def is_over(self) -> bool:
         """See Session."""
-        return (self._is_leaving or self._has_left) and not self._streams
+        return self._has_left or (self._is_leaving and not self._streams and not self._queued)
+
+
+def _known_settings(payload: bytes | memoryview) -> bytes:
+    if len(payload) > MAX_SETTINGS * _SETTING_BYTES or len(payload) % _SETTING_BYTES:
+        raise ConnectionError("a SETTINGS is malformed, or has too many entries")
+    entries = (payload[at : at + _SETTING_BYTES] for at in range(0, len(payload), _SETTING_BYTES))
+    return b"".join(entry for entry in entries if int.from_bytes(entry[:2]) in _KNOWN_SETTINGS)

@@ -1,10 +1,11 @@
 """Chooses the library for HTTP/2. libnghttp2 is loaded only when it is needed, so Penstock installs without it."""
 
-from functools import cache
+from functools import cache, partial
 
 from penstock import _system
 from penstock.protocol.compiled import check_wanted
 from penstock.protocol.http2.session import Events, NewSession, ServerSession, SessionLimits
+lazy from penstock.protocol.http2.h2_server_session import H2ServerSession
 
 ABI_VERSION = 14
 """The version of libnghttp2's binary interface that nghttp2_abi.h describes."""
@@ -47,3 +48,13 @@ def client_sessions() -> NewSession:
 
         return H2Session
     return nghttp2_session
+
+
+@cache
+def server_sessions() -> NewSession[ServerSession]:
+    """Return what makes the sessions of servers: libnghttp2 if it loads, and otherwise h2."""
+    try:
+        load_nghttp2()
+    except MissingLibraryError:
+        return H2ServerSession
+    return partial(nghttp2_session, is_server=True)

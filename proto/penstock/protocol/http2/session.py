@@ -31,10 +31,10 @@ class ErrorCode(IntEnum):
 
 
 class Session(Protocol):
-    """What a client needs of a session. Only that of nghttp2 can also serve."""
+    """What a client needs of a session."""
 
     def receive(self, data: bytes | memoryview, most_frames: int, /) -> tuple[int, int]:
-        """Take bytes of the peer, up to so many frames. Return how many, and the work in estimated microseconds.
+        """Take bytes of the peer, of so many frames at most. Return how many, and the work in estimated microseconds.
 
         Raises ConnectionError if the connection must end without a word.
         """

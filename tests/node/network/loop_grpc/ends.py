@@ -18,6 +18,8 @@ DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDO
 ACK = END_STREAM = 1
 END_HEADERS = 4
 WAIT_S = 60
+ON_LOOP = "on the loop"
+"""In place of a library: that of the fixture `each_library`, or else the one that a node would choose."""
 PATIENT = {"keepalive_time_ms": 2_000 * WAIT_S, "keepalive_timeout_ms": 1_000 * WAIT_S}
 """Both ends stand still with this process. After a few seconds of that, a node's would ping or drop the connection."""
 PATIENT_CHANNEL = PATIENT | {"min_reconnect_backoff_ms": 1_000 * WAIT_S}
@@ -99,6 +101,10 @@ class Service:
                 await self.go.wait()
 
 
+def _by(library: str) -> contextlib.AbstractContextManager[None]:
+    return contextlib.nullcontext() if library == ON_LOOP else http2_by(library)
+
+
 class Served(NamedTuple):
     server: Any
     address: Address
@@ -108,14 +114,15 @@ class Served(NamedTuple):
         return self._replace(address=self.address._replace(host=host))
 
     def channel(self, library: str = "grpcio", **given: int) -> Any:
-        with http2_by(library):
+        with _by(library):
             return channel_to(self.address, None, options(**PATIENT_CHANNEL | given), on_loop=library != "grpcio")
 
 
 @contextlib.asynccontextmanager
-async def serving(library: str = "nghttp2", host: str = "127.0.0.1", **given: int) -> AsyncIterator[Served]:
+async def serving(library: str = ON_LOOP, host: str = "127.0.0.1", **given: int) -> AsyncIterator[Served]:
     """Run a node's server, with other values for these options."""
-    server, service = new_server((), options(**PATIENT | given), on_loop=library == "nghttp2"), Service()
+    with _by(library):
+        server, service = new_server((), options(**PATIENT | given), on_loop=library != "grpcio"), Service()
     server.add_generic_rpc_handlers((service.handler(),))
     address = Address(host, server.add_insecure_port(str(Address(host, 0))))
     await server.start()

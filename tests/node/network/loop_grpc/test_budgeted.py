@@ -29,12 +29,11 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.http2.session import FULL_OUTPUT_BYTES
 from penstock.protocol.reasons import Reason
 from tests.certificates import Authority
-from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, Served, call, frame, message, raw_client, reset
 from tests.waiting import spin_until
 
-pytestmark = [pytest.mark.long, needs_nghttp2]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("each_library")]
 MIB = 1 << 20
 
 
@@ -110,7 +109,7 @@ def open_streams(served: Served) -> list[int]:
     return sorted(number for connection in served.server.connections for number in connection.streams)
 
 
-@pytest.mark.parametrize("library", ["grpcio", "nghttp2"])
+@pytest.mark.parametrize("library", ["grpcio", ends.ON_LOOP])
 async def test_many_large_calls_on_one_connection_all_succeed_within_the_sum(library: str) -> None:
     memory = CallMemory(8 * MIB, 100 * MIB)
     async with serving(memory) as served, served.channel(library) as channel:

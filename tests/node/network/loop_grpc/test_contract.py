@@ -15,7 +15,7 @@ from penstock.node.services.rpc.server import MAX_STREAMS_PER_CONNECTION
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import WINDOW_BYTES
 from penstock.protocol.loop_grpc.options import HELD_MESSAGES
-from tests.nghttp2 import LIBRARIES, OF_CHANNELS, needs_nghttp2
+from tests.nghttp2 import OF_CHANNELS, OF_LOOP_CHANNELS
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import code_of, raw_client, serving
 
@@ -23,7 +23,8 @@ pytestmark = pytest.mark.long
 
 Code = grpc.StatusCode
 MIB = 1 << 20
-servers = pytest.mark.parametrize("server", LIBRARIES)
+servers = pytest.mark.parametrize("server", OF_CHANNELS)
+loop_servers = pytest.mark.parametrize("server", OF_LOOP_CHANNELS)
 clients = pytest.mark.parametrize("client", OF_CHANNELS)
 
 
@@ -86,11 +87,11 @@ async def test_metadata_may_be_as_large_as_the_limit_of_a_node(server: str) -> N
         assert await code_of(size(b"", metadata=[("x-a", "~" * MAX_HEADERS_BYTES)])) is Code.RESOURCE_EXHAUSTED
 
 
-@needs_nghttp2
+@loop_servers
 @clients
-async def test_calls_beyond_the_limit_of_streams_wait_for_their_turn(client: str) -> None:
+async def test_calls_beyond_the_limit_of_streams_wait_for_their_turn(server: str, client: str) -> None:
     """grpcio's server refuses some of them: it counts a stream for a moment longer than its client does."""
-    async with serving("nghttp2", max_concurrent_streams=3) as served, served.channel(client) as channel:
+    async with serving(server, max_concurrent_streams=3) as served, served.channel(client) as channel:
         await channel.channel_ready()
         calls = [channel.unary_unary("/t.T/Wait")(b"%d" % number) for number in range(10)]
         await served.service.until(lambda: served.service.began == 3)
@@ -113,12 +114,12 @@ async def test_more_calls_wait_between_nodes_than_a_client_may_have(server: str,
         assert set(await asyncio.gather(*calls)) == {b""}
 
 
-@needs_nghttp2
+@loop_servers
 @clients
-async def test_responses_that_are_not_read_yet_end_no_call(client: str) -> None:
+async def test_responses_that_are_not_read_yet_end_no_call(server: str, client: str) -> None:
     size = 1 << 16
     async with (
-        serving() as served,
+        serving(server) as served,
         served.channel(client, max_receive_message_length=size, http2__lookahead_bytes=size) as channel,
     ):
         calls = [channel.unary_unary("/t.T/Zeros")(b"60000") for _ in range(4 * HELD_MESSAGES)]

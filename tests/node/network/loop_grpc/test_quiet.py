@@ -17,12 +17,11 @@ from penstock.node.network.loop_grpc.server import LoopServer, ServerTls, Shared
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
 from tests.certificates import Authority
-from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import PREFACE, RawClient, call, frame, message
 from tests.waiting import spin_until
 
-pytestmark = [pytest.mark.long, needs_nghttp2]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("each_library")]
 
 GREETING = PREFACE + frame(ends.SETTINGS, b"\0\4\0\0\0\7") + frame(ends.WINDOW_UPDATE, b"\0\1\0\0")
 """It sets the window of streams to 7 bytes."""

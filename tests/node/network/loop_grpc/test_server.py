@@ -22,16 +22,15 @@ from penstock.protocol.address import Address
 from penstock.protocol.http2 import connection as http2
 from penstock.protocol.loop_grpc.options import HELD_MESSAGES, limits_of
 from tests.certificates import Authority
-from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import Served, call, code_of, frame, message, raw_client, reset, serving
 
-pytestmark = [pytest.mark.long, needs_nghttp2]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("each_library")]
 Code = grpc.StatusCode
 
 
 async def is_serving(served: Served) -> bool:
-    async with served.channel("nghttp2") as channel:
+    async with served.channel(ends.ON_LOOP) as channel:
         return await channel.unary_unary("/t.T/Echo")(b"here") == b"here"
 
 
@@ -127,7 +126,7 @@ async def test_a_connection_holds_a_limited_amount_of_unread_data() -> None:
     window = 1 << 16
     async with (
         serving(max_receive_message_length=window, http2__lookahead_bytes=window) as served,
-        served.channel("nghttp2") as channel,
+        served.channel(ends.ON_LOOP) as channel,
     ):
         calls = [channel.stream_stream("/t.T/Late")([bytes(window - 100)]) for _ in range(HELD_MESSAGES + 1)]
         ended, waiting = await asyncio.wait(
@@ -201,7 +200,7 @@ async def test_a_deadline_ends_a_call_whose_client_takes_nothing() -> None:
 
 
 async def test_a_status_that_is_too_large_to_send_ends_its_call() -> None:
-    async with serving() as served, served.channel("nghttp2") as channel:
+    async with serving() as served, served.channel(ends.ON_LOOP) as channel:
         assert await code_of(channel.unary_unary("/t.T/Refuse")(b"a" * 100_000)) is Code.RESOURCE_EXHAUSTED
 
 
@@ -219,7 +218,7 @@ async def test_a_handler_with_many_requests_at_hand_lets_others_run() -> None:
 
 
 async def test_a_call_that_has_ended_is_freed_without_the_garbage_collector() -> None:
-    async with serving() as served, served.channel("nghttp2") as channel:
+    async with serving() as served, served.channel(ends.ON_LOOP) as channel:
         gc.disable()
         try:
             made = channel.unary_unary("/t.T/Echo")(b"", timeout=ends.WAIT_S)

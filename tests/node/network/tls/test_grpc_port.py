@@ -17,7 +17,7 @@ from penstock.node.services.rpc.server import GrpcListener, ListenError, new_ser
 from penstock.node.settings.config import Endpoint
 from penstock.node.settings.tls import ClientTlsSettings
 from tests.certificates import YESTERDAY, Authority
-from tests.nghttp2 import LIBRARIES, needs_nghttp2
+from tests.nghttp2 import OF_CHANNELS, http2_by, needs_nghttp2
 
 pytestmark = pytest.mark.long
 
@@ -41,7 +41,8 @@ class Served:
         self.endpoint = Endpoint("127.0.0.1", port)
 
     def port_of(self, **settings: Any) -> GrpcListener:
-        self.server = server = new_server(on_loop=self.library == "nghttp2")
+        with http2_by(self.library):
+            self.server = server = new_server(on_loop=self.library != "grpcio")
         handler = grpc.unary_unary_rpc_method_handler(tell_name)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("service", {"name": handler}),))
         security = ClientListenerTls(ClientTlsSettings(self.files.certificate, self.files.key, **settings))
@@ -70,7 +71,7 @@ class Served:
                 return error.code()
 
 
-@pytest.fixture(params=LIBRARIES)
+@pytest.fixture(params=OF_CHANNELS)
 def served(tmp_path: Path, request: pytest.FixtureRequest) -> Served:
     return Served(tmp_path, request.param)
 
