@@ -85,7 +85,7 @@ KEYS = (
         str,
         "`nghttp2`",
         "[What serves gRPC](docs/operations/configuration.md#grpc) and calls other nodes: `nghttp2` or `grpcio`. "
-        "A node that lacks the first uses the second.",
+        "A node that lacks the first uses the library `h2` in its place, with the same limits.",
     ),
     ConfigKey("log_level", str, "`info`", "`debug`, `info`, `warning`, `error`."),
     ConfigKey(

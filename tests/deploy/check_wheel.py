@@ -40,7 +40,7 @@ def expected_grpc() -> str:
         return f"gRPC runs on the event loop, with nghttp2 {load_nghttp2()}"
     except MissingLibraryError as error:
         print("this machine has no nghttp2 that a node can use:", error)
-        return "for lack of nghttp2"
+        return "gRPC runs on the event loop, with h2"
 
 
 def dev(folder: Path, *arguments: str) -> str:

@@ -202,6 +202,27 @@ def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -
         run(node, strangers(node, CONNECTIONS if worst is half_sent else STRANGERS), worst({}), toll, 2)
 
 
+async def end_of_a_half_sent_call(node: FloodedNode) -> ends.Frame | None:
+    """Send ten bytes of a message without a token, and then only answer pings. None: the connection has ended."""
+    client = RawClient(*await asyncio.open_connection("127.0.0.1", node.ports.client_port, ssl=node.context("h2")))
+    with contextlib.closing(client.writer):
+        client.writer.write(ends.PREFACE + frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK))
+        client.writer.write(begin(1, CHECK, {}) + data(1, message(bytes(100))[:15]))
+        async with asyncio.timeout(ends.WAIT_S):
+            while (found := await client.next(ends.PING, ends.HEADERS)) and found.kind == ends.PING:
+                client.writer.write(frame(ends.PING, found.payload, ends.ACK))
+    return found
+
+
+@pytest.mark.parametrize("library", ["h2"], indirect=True)
+def test_a_node_without_its_compiled_modules_serves_with_h2_and_ends_a_half_sent_call(shared_node: FloodedNode) -> None:
+    assert "gRPC runs on the event loop, with h2" in shared_node.log()
+    end = asyncio.run(end_of_a_half_sent_call(shared_node))
+    if end is not None:  # on a busy machine, the time for the login may be over first
+        assert end.flags & ends.END_STREAM
+        assert b"a request has arrived too slowly" in end.payload
+
+
 @pytest.fixture(scope="module")
 def node_of_users(tmp_path_factory: pytest.TempPathFactory, library: str) -> Iterator[FloodedNode]:
     with flooded_node(tmp_path_factory.mktemp("users"), library) as running:

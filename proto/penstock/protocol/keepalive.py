@@ -2,8 +2,8 @@
 
 A machine that loses power does not close its connections, and the kernel of a frozen process still acknowledges every
 packet. Only HTTP/2 pings distinguish these cases from an idle peer, and gRPC sends none by default. grpcio sends and
-answers pings in its own threads, so a busy event loop or a held GIL does not look like a failure. A node that uses
-nghttp2 handles them on its event loop (ADR 56).
+answers pings in its own threads, so a busy event loop or a held GIL does not look like a failure. A node that does not
+use grpcio handles them on its event loop (ADR 56).
 """
 
 ChannelOptions = tuple[tuple[str, int], ...]

@@ -1,8 +1,10 @@
 """What a node takes from the real machine."""
 
+import logging
 from pathlib import Path
 
 import grpc
+import hpack
 import pytest
 
 from penstock.node.parts.platform import HostPlatform
@@ -25,3 +27,13 @@ async def test_consensus_connects_with_the_chosen_library(library: str, tmp_path
             assert isinstance(channel, LoopChannel if library == "nghttp2" else grpc.aio.Channel)
     finally:
         await raft.stop()
+
+
+def test_a_node_that_uses_h2_logs_no_headers_at_the_level_debug(monkeypatch, caplog) -> None:
+    monkeypatch.setenv("PENSTOCK_PURE", "1")
+    caplog.set_level(logging.DEBUG)
+    caplog.set_level(logging.NOTSET, "hpack")  # and back after the test
+    HostPlatform().choose_grpc("nghttp2")
+    hpack.Decoder().decode(hpack.Encoder().encode({"authorization": "Bearer secret"}))
+    assert "with h2" in caplog.text
+    assert "secret" not in caplog.text

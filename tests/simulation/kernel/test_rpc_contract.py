@@ -23,11 +23,18 @@ State = grpc.ChannelConnectivity
 World = Any
 
 
-PAIRS = ("nghttp2-nghttp2", "grpcio-nghttp2", "nghttp2-grpcio", "h2-nghttp2", "h2-grpcio", "grpcio-h2", "h2-h2")
+PAIRS = ("nghttp2-nghttp2", "grpcio-nghttp2", "nghttp2-grpcio", "h2-nghttp2", "h2-grpcio", "grpcio-h2")
 """Client and server."""
 
 
-@pytest.fixture(params=["grpcio-grpcio", "simulated", *(pytest.param(pair, marks=needs_nghttp2) for pair in PAIRS)])
+@pytest.fixture(
+    params=[
+        "grpcio-grpcio",
+        "simulated",
+        *(pytest.param(pair, marks=needs_nghttp2) for pair in PAIRS),
+        pytest.param("h2-h2", marks=pytest.mark.nightly),
+    ]
+)
 def world(request: pytest.FixtureRequest) -> Iterator[World]:
     logging.getLogger("grpc").setLevel(logging.CRITICAL)  # it logs what escapes a handler
     yield SimWorld() if request.param == "simulated" else RealWorld(*request.param.split("-"))

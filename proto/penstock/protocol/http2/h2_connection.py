@@ -19,6 +19,9 @@ KEPT_CLOSED_STREAMS = 16
 """So many closed streams stay whole in h2, and as many more as are open."""
 _THREE_TABLE_SIZES = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]{0,8}[\x00-\x7f]){3}")
 """A header block may begin with two changes of the table's size (RFC 7541, 4.2). hpack would read any number."""
+KNOWN_BLOCKS = 4
+_FEW_INDEXES = re.compile(rb"[\x81-\xfe]{1,32}")
+"""A short header block that only names fields of the tables, and so changes none (RFC 7541, 6.1)."""
 
 
 class _PlainEncoder(Encoder):
@@ -52,13 +55,23 @@ class FieldDecoder(Decoder):
         self._is_client = is_client
         self.fields: list[HeaderTuple] = []
         """Those of the last header block."""
+        self._known: dict[bytes, list[HeaderTuple]] = {}
+        """The fields of a few blocks, for as long as the table is unchanged. Most calls repeat their blocks."""
 
     @override
     def decode(self, data: bytes, raw: bool = False) -> Iterable[HeaderTuple]:
+        self.fields = self._known.get(data) or self._read(data)
+        return [field for field in self.fields[:1] if self._is_client and field[0] == b":status"]
+
+    def _read(self, data: bytes) -> list[HeaderTuple]:
         if _THREE_TABLE_SIZES.match(data):
             raise HPACKDecodingError("too many changes of the table's size")
-        self.fields = list(super().decode(data, raw))
-        return [field for field in self.fields[:1] if self._is_client and field[0] == b":status"]
+        fields = list(super().decode(data, raw=True))
+        if not _FEW_INDEXES.fullmatch(data):
+            self._known.clear()
+        elif len(self._known) < KNOWN_BLOCKS:
+            self._known[data] = fields
+        return fields
 
 
 class LeanConnection(H2Connection):
