@@ -202,8 +202,8 @@ class H2Session:
         queued, self._queued = self._queued, []
         return b"".join(queued)
 
-    def _send_next(self, room: int) -> bool:
-        """Give the next stream its turn, for `room` bytes of data at most. False: none can send."""
+    def _send_next(self, most_bytes: int) -> bool:
+        """Give the next stream its turn, for so much data at most. False: none can send."""
         if (
             self._unopened
             and len(self._streams) - len(self._unopened) < self._h2.remote_settings.max_concurrent_streams
@@ -212,7 +212,7 @@ class H2Session:
         elif self._due:
             self._send_headers_or_end(*self._due.popitem(last=False))
         elif self._flowing and self._h2.outbound_flow_control_window > 0:
-            self._send_data(*self._flowing.popitem(last=False), room)
+            self._send_data(*self._flowing.popitem(last=False), most_bytes)
         else:
             return False
         return True
@@ -231,11 +231,11 @@ class H2Session:
         self._mark(number, stream)
         self._close_if_ended(number, stream)
 
-    def _send_data(self, number: int, stream: Stream, room: int) -> None:
-        room = min(room, self._h2.local_flow_control_window(number), self._h2.max_outbound_frame_size)
-        if room <= 0:
+    def _send_data(self, number: int, stream: Stream, most_bytes: int) -> None:
+        most_bytes = min(most_bytes, self._h2.local_flow_control_window(number), self._h2.max_outbound_frame_size)
+        if most_bytes <= 0:
             return
-        piece = stream.take(room)
+        piece = stream.take(most_bytes)
         is_all = not stream.unsent_bytes
         stream.has_ended = is_all and stream.is_ending and not stream.trailers
         self._h2.send_data(number, piece, end_stream=stream.has_ended)
