@@ -205,12 +205,14 @@ def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -
 async def end_of_a_half_sent_call(node: FloodedNode) -> ends.Frame | None:
     """Send ten bytes of a message without a token, and then only answer pings. None: the connection has ended."""
     client = RawClient(*await asyncio.open_connection("127.0.0.1", node.ports.client_port, ssl=node.context("h2")))
-    with contextlib.closing(client.writer):
+    try:
         client.writer.write(ends.PREFACE + frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK))
         client.writer.write(begin(1, CHECK, {}) + data(1, message(bytes(100))[:15]))
         async with asyncio.timeout(ends.WAIT_S):
             while (found := await client.next(ends.PING, ends.HEADERS)) and found.kind == ends.PING:
                 client.writer.write(frame(ends.PING, found.payload, ends.ACK))
+    finally:
+        client.writer.transport.abort()
     return found
 
 
