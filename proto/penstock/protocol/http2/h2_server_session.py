@@ -16,8 +16,10 @@ from penstock.protocol.http2.h2_session import CONNECTION_WINDOW_BYTES, H2Sessio
 from penstock.protocol.http2.session import GOAWAY, ErrorCode, Events, SessionLimits
 
 PREFACE_BYTES = 24  # RFC 9113, 3.4
-MAX_QUEUED_ACKS = 1_000
-"""The most answers to pings and settings that wait for `output`."""
+MAX_QUEUED_PINGS = 1_000
+"""The most answers to pings that wait for `output`."""
+SETTINGS_BURST, SETTINGS_PER_SECOND = 1_000, 100
+"""SETTINGS take h2 so long that a turn of the loop never has many. So their rate is limited instead of their queue."""
 MAX_SENT_BLOCK_BYTES = 64 << 10
 """A stream is reset instead of sending a larger header block, for which clients end the whole connection."""
 RESET_BURST, RESETS_PER_SECOND = 10_000, 1_000
@@ -58,10 +60,11 @@ class H2ServerSession(H2Session):
         super().__init__(events, limits)
         self._preface_left = PREFACE_BYTES
         self._last_seen = self._last_taken = 0  # the highest stream that was opened, and that was not refused
-        self._queued_acks = self._discarded_bytes = 0
+        self._queued_pings = self._discarded_bytes = 0
         self._knows_limits = False  # whether the client has acknowledged the settings
         self._ended_by_client = deque[int](maxlen=REMEMBERED_ENDS)
         self._resets = TokenBucket(RESET_BURST, RESETS_PER_SECOND)
+        self._settings = TokenBucket(SETTINGS_BURST, SETTINGS_PER_SECOND)
         self._glitches = TokenBucket(GLITCH_BURST, GLITCHES_PER_SECOND)
 
     @override
@@ -114,10 +117,10 @@ class H2ServerSession(H2Session):
                 return BLOCK_US + len(frame.payload) // BLOCK_BYTES_PER_US + FIELD_US * len(fields)
             case Kind.RST_STREAM:
                 self._count_reset(frame.stream)
-            case Kind.PING | Kind.SETTINGS if not frame.flags & ACK:
-                self._count_ack()
+            case Kind.PING if not frame.flags & ACK:
+                self._count_ping()
             case Kind.SETTINGS:
-                self._knows_limits = True
+                self._count_settings(is_ack=bool(frame.flags & ACK))
         self._on_frame(frame)
         return SETTINGS_US + STREAM_US * len(self._streams) if frame.kind == Kind.SETTINGS else 0
 
@@ -140,10 +143,15 @@ class H2ServerSession(H2Session):
             self._is_leaving = True
             self._write_goaway(self._last_taken, ErrorCode.ENHANCE_YOUR_CALM, b"too many resets")
 
-    def _count_ack(self) -> None:
-        self._queued_acks += 1
-        if self._queued_acks > MAX_QUEUED_ACKS:
-            raise ConnectionError("too many pings and settings wait for their answers")
+    def _count_ping(self) -> None:
+        self._queued_pings += 1
+        if self._queued_pings > MAX_QUEUED_PINGS:
+            raise ConnectionError("too many pings wait for their answers")
+
+    def _count_settings(self, *, is_ack: bool) -> None:
+        self._knows_limits |= is_ack
+        if not self._settings.take():
+            raise ConnectionError("too many SETTINGS have come")
 
     @override
     def _on_goaway(self, last_taken: int) -> None:
@@ -179,7 +187,7 @@ class H2ServerSession(H2Session):
 
     @override
     def output(self) -> bytes:
-        self._queued_acks = 0
+        self._queued_pings = 0
         return super().output()
 
     def respond(self, stream: int, block: bytes, is_last: bool, /) -> None:
