@@ -1,5 +1,7 @@
 """Limits the bytes that a node has begun to write but not yet answered, across Produce streams, Publish and Kafka.
 
+Each write has a `Reservation`, which alone moves its bytes between this limit and the budget of stalled writes.
+
 A request that does not fit waits in a queue. Meanwhile its stream is not read, so flow control slows the client down.
 Refusing the request would make the client resend everything, and keep the node busy with refusals.
 
@@ -15,7 +17,8 @@ which they alternate. So a request waits for earlier ones of its own kind, and l
 import asyncio
 from collections.abc import Callable
 
-from penstock.node.network.stalled_writes import WATCHED_BYTES, StalledWrites
+from penstock.node.network.stall_detector import Key
+from penstock.node.network.stalled_writes import WATCHED_BYTES, StalledWrites, Write
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -43,8 +46,9 @@ class InFlightLimit:
         self.limit = limit
         self.stalled = stalled or StalledWrites(limit)
         """Where requests count instead while they wait for stalled partitions."""
-        self._charges = self.stalled.budget.charges
         self.used = 0
+        self.waiters = 0
+        """The number of requests that are in `wait`."""
         self._now_s = now_s
         self._small: _AdmissionQueue = {}
         self._large: _AdmissionQueue = {}
@@ -72,18 +76,6 @@ class InFlightLimit:
         if not is_small:
             self._answered += size
         self.release(size, is_small=is_small)
-
-    def finish(self, write_id: object, size: int, *, is_small: bool) -> None:
-        """Stop counting a write that has ended: here as `remove` does, or among the stalled writes if it is there."""
-        if write_id in self._charges:
-            self.stalled.release(write_id)
-        elif not is_small:
-            self._answered += size
-            self.release(size)
-        elif self._small or self._large:
-            self.release(size, is_small=True)
-        else:  # the hot path: as `release`, without a call
-            self.used -= size
 
     def release(self, size: int, *, is_small: bool = False) -> None:
         """Stop counting bytes without crediting them as answered, and admit the waiting requests that now fit."""
@@ -119,6 +111,7 @@ class InFlightLimit:
         queue, admission = self._small if is_small else self._large, asyncio.get_running_loop().create_future()
         queue[admission] = size
         self._queued_bytes += size
+        self.waiters += 1
         try:
             while not admission.done():
                 await asyncio.wait((admission,), timeout=every_s)
@@ -131,18 +124,14 @@ class InFlightLimit:
             raise
         finally:
             self._queued_bytes -= size
+            self.waiters -= 1
 
     def queue_time_s(self) -> float:
         """Estimate how long a large request would wait now: the time to answer all queued bytes at the recent rate."""
         return QUEUE_S * self._queued_bytes / max(LEAST_BYTES, self._pace, self._answered)
 
-    async def hold(self, size: int) -> None:
-        """Admit a unary call, which is small up to SMALL_BYTES. Raises OVERLOADED if it is not admitted in time."""
-        is_small = size <= SMALL_BYTES
-        if not self.enter(size, is_small=is_small):
-            await self.wait(size, is_small=is_small, every_s=PATIENCE_S, waits_on=self._refuse)
-
-    def _refuse(self) -> None:
+    def refuse(self) -> None:
+        """Raise OVERLOADED, for a request that has waited for PATIENCE_S."""
         text = f"this node has {self.used} bytes of unanswered batches, and was full for {PATIENCE_S:.0f} s; try again"
         raise PenstockError(Reason.OVERLOADED, text)
 
@@ -165,3 +154,88 @@ class InFlightLimit:
             self._stalled = large if self._answered < STILL_BYTES else self._stalled * STALL_KEPT
             self._since_s, self._answered = now_s, 0
         return large - self._stalled <= max(LEAST_BYTES, self._pace, self._answered)
+
+
+class Reservation:
+    """The bytes of one write, from its admission until `release`. They never count in two places. Loop thread only.
+
+    | they count         | after                                                               |
+    | in the limit       | the constructor if they fit at once, and otherwise `wait`; `resume` |
+    | as a stalled write | `transfer` for a write in flight; `queue_as_stalled` for a new one  |
+    | nowhere            | `suspend`; `release`                                                |
+    """
+
+    __slots__ = ("is_in_limit", "is_small", "limit", "size")
+
+    def __init__(self, limit: InFlightLimit, size: int, unanswered_bytes: int = 0) -> None:
+        """Enter the limit if the write need not wait. `unanswered_bytes` are those of its stream or connection."""
+        self.limit, self.size = limit, size
+        self.is_small = is_small = size + unanswered_bytes <= SMALL_BYTES
+        self.is_in_limit = limit.enter(size, is_small=is_small)
+
+    async def wait(self, on_wait: Callable[[], None] | None = None, every_s: float | None = None) -> None:
+        """Return when the bytes are in the limit.
+
+        A stream waits without end, and has `on_wait` called every `every_s`. Without these, as for a unary call, it
+        raises OVERLOADED after PATIENCE_S.
+        """
+        limit, size, is_small = self.limit, self.size, self.is_small
+        if not (self.is_in_limit or limit.enter(size, is_small=is_small)):  # bytes may have been freed meanwhile
+            await limit.wait(size, is_small=is_small, every_s=every_s or PATIENCE_S, waits_on=on_wait or limit.refuse)
+        self.is_in_limit = True
+
+    def split(self, size: int) -> Reservation:
+        """Give some of the bytes in the limit a reservation of their own, for a batch that is answered separately."""
+        self.size -= size
+        part = object.__new__(Reservation)  # the constructor would count them again
+        part.limit, part.size, part.is_small, part.is_in_limit = self.limit, size, self.is_small, True
+        return part
+
+    def release(self) -> None:
+        """Stop counting a write that has ended, wherever it counts. It may be called again."""
+        limit = self.limit
+        if not self.is_in_limit:
+            limit.stalled.release(self)
+            return
+        self.is_in_limit = False
+        if self.is_small and not limit.waiters:  # the hot path: as `remove`, without a call
+            limit.used -= self.size
+        else:
+            limit.remove(self.size, is_small=self.is_small)
+
+    def suspend(self) -> None:
+        """Leave the limit, if the bytes are there. They do not count as answered, so they do not raise its pace."""
+        if self.is_in_limit:
+            self.is_in_limit = False
+            self.limit.release(self.size, is_small=self.is_small)
+
+    def resume(self) -> None:
+        """Undo `suspend`. It does not wait, because the write has been admitted before."""
+        self.is_in_limit = True
+        self.limit.add(self.size, is_small=self.is_small)
+
+    # ---- stalled partitions. `user` and `memory` are as in `Write`.
+
+    def transfer(self, key: Key, user: str, memory: int = 0) -> bool:
+        """Move a write in flight out of the limit, if `StalledWrites.transfer` agrees. Return whether it moved."""
+        if not (self.is_in_limit and self.limit.stalled.transfer(Write(self, (key,), user, self.size, memory))):
+            return False
+        self.suspend()
+        return True
+
+    def queue_as_stalled(self, key: Key, user: str, memory: int, *, only_if_led: bool) -> asyncio.Future[bool]:
+        """Move a new write out of the limit, by `StalledWrites.admit`. Raises OVERLOADED.
+
+        Unless the future is done, wait for it for a limited time, and then call `leave_queue`.
+        """
+        admitted = self.limit.stalled.admit(Write(self, (key,), user, self.size, memory), only_if_led=only_if_led)
+        self.suspend()
+        return admitted
+
+    async def leave_queue(self, admitted: asyncio.Future[bool]) -> None:
+        """Return when a write of `queue_as_stalled` may begin. Raises OVERLOADED."""
+        if not admitted.done():
+            self.limit.stalled.time_out(self)
+        elif not admitted.result():  # its partition works again
+            await self.wait()
+            self.limit.stalled.release(self)

@@ -49,11 +49,13 @@ class _Queued(NamedTuple):
 
 
 class StalledWrites:
-    """The flow control of the writes that wait for stalled partitions. A sender adds itself to `senders`, and calls:
+    """The flow control of the writes that wait for stalled partitions.
+
+    A sender adds itself to `senders`. The `Reservation` of a write, or the memory of a Kafka connection, calls:
 
     - `admit` for a new write, while `is_active`. The write is queued until the budget has space for it.
     - `transfer` for a write that is in flight when its partition turns out to be stalled.
-    - `release` when the write has ended, in whatever way. `InFlightLimit.finish` does that wherever it counts.
+    - `release` when the write has ended, in whatever way.
 
     Invariant: a write counts either here, from `admit` or `transfer` until `release`, or in the shared limits.
     """
@@ -74,13 +76,13 @@ class StalledWrites:
         """The new writes that wait for the budget, oldest first. Only their memory is charged."""
         self._timer: asyncio.TimerHandle | None = None
 
-    # ---- the calls of senders
+    # ---- the calls for a write
 
     def admit(self, write: Write, *, only_if_led: bool = False) -> asyncio.Future[bool]:
         """Take a new write for at least one partition. Raises OVERLOADED if there is no memory for it.
 
         The future is done when the write may begin: with True if its bytes are charged. With False, none of its
-        partitions `would_wait` (any more), so the sender releases it once the shared limits have admitted it.
+        partitions `would_wait` (any more), so the caller releases it once the shared limits have admitted it.
         """
         keys = write.partitions
         key = next((key for key in keys if self.would_wait(key, only_if_led=only_if_led)), keys[0])

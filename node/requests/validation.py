@@ -326,7 +326,8 @@ def check_transactions(image: MetadataImage) -> None:
 
 def refuse_producers(topic: TopicInfo) -> None:
     """Refuse records for internal topics, and for topics that are restored or mirrored: those take records later."""
-    refuse_internal(topic)
+    if topic.internal:  # the hot path saves the call
+        refuse_internal(topic)
     if topic.config.restoring:
         text = (
             f"topic {topic.name!r} is being restored from backup {topic.config.restoring!r}: wait until it is complete"

@@ -60,6 +60,7 @@ from penstock.node.kafka.shared_limits import (
 )
 from penstock.node.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
 from penstock.node.network.budget import REQUEST_US, ConnectionAccount
+from penstock.node.network.in_flight_limit import Reservation
 from penstock.node.network.stall_detector import Key
 from penstock.node.network.tls.subject import subject_of_connection
 from penstock.protocol.address import unmapped
@@ -114,12 +115,11 @@ _OPEN, _ABORTED, _DRAINING, _CLOSED = _Phase.OPEN, _Phase.ABORTED, _Phase.DRAINI
 class _PendingResponse:
     """The response to a request that has begun. It is sent when all before it are."""
 
-    __slots__ = ("buffers", "future", "is_small", "request")
+    __slots__ = ("buffers", "future", "request", "reservation")
 
-    def __init__(self, request: QueuedRequest, *, is_small: bool) -> None:
+    def __init__(self, request: QueuedRequest, reservation: Reservation | None) -> None:
         self.request = request
-        self.is_small = is_small
-        """Whether a Produce was admitted as small (see `ProduceAdmission`)."""
+        self.reservation = reservation  # only a Produce has one
         self.future: asyncio.Future[Any] | None = None
         self.buffers: Sequence[Buffer] | None = None
 
@@ -451,7 +451,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _begin(self, request: QueuedRequest) -> None:
         if request.api.key in LONG_POLLS:
             request = self._as_long_poll(request)
-        pending = _PendingResponse(request, is_small=self._admission.begin())
+        pending = _PendingResponse(request, self._admission.begin())
         is_metered = self._throttle.begin()
         shared, info, api = self._shared, self.info, request.api
         is_timed = is_metered and (shared.services.quotas.measures or self._throttle.may_hold(request.client_id))
@@ -493,8 +493,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if future.cancelled() or self._phase is _CLOSED:
             return
         request = pending.request
-        if request.api.key == throttling.PRODUCE:
-            self._admission.answered(request.size, is_small=pending.is_small)
+        if pending.reservation is not None:
+            self._admission.answered(pending.reservation)
         try:
             response = future.result()
             if self.is_stranger:
@@ -584,7 +584,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 return
         elif stalled.isdisjoint(self.awaited()):
             self._memory.join_pool()
-            self._admission.rejoin_limit()
+            self._admission.resume()
         self._proceed()
 
     def _transfer(self, partitions: Iterator[Key]) -> bool:
@@ -593,7 +593,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not self._memory.transfer(partitions, identity.known_user if identity else ""):
             return False
         self._shared.memory.leave(self)
-        self._admission.leave_limit()
+        self._admission.suspend()
         return True
 
     # ---- flow control

@@ -3,87 +3,70 @@
 import asyncio
 from collections.abc import Callable
 
-from penstock.node.network.in_flight_limit import QUEUE_S, SMALL_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import QUEUE_S, InFlightLimit, Reservation
 
 
 class ProduceAdmission:
-    """One connection's entry in the node's admission queue. Its requests ask one at a time. Loop thread only."""
+    """The reservations of one connection's Produce requests, which ask one at a time. Loop thread only."""
 
-    def __init__(self, of_node: InFlightLimit, on_admitted: Callable[[], None]) -> None:
+    def __init__(self, limit: InFlightLimit, on_admitted: Callable[[], None]) -> None:
         """`on_admitted` is called when a request that had to wait may begin."""
-        self._of_node = of_node
-        self._on_admitted = on_admitted
-        self._is_stalled = False
-        """Whether the admitted requests count among the stalled writes instead."""
-        self._running = 0
-        """Bytes of requests that have begun and are not answered."""
-        self._running_small = 0
-        """The part of `_running` that belongs to small requests."""
-        self._granted = 0
-        """The size of the next request, once the node has admitted it."""
-        self._is_small = False
-        """Whether the next request is *small*: with `_running`, at most SMALL_BYTES. Those overtake large ones."""
+        self._limit, self._on_admitted = limit, on_admitted
+        self._unanswered: dict[Reservation, None] = {}
+        """The reservations of the requests that are admitted and not answered."""
+        self._unanswered_bytes = 0
+        self._next: Reservation | None = None
+        """That of the request which is admitted and has not begun."""
         self._waiting: asyncio.Task[None] | None = None
+        self._is_suspended = False
 
     def may_begin(self, size: int) -> bool:
         """Return whether the next request is admitted. If not, it is queued. May be called repeatedly."""
-        if not self._granted and self._waiting is None:
-            is_small = self._is_small = size + self._running <= SMALL_BYTES
-            if self._of_node.enter(size, is_small=is_small):
-                self._granted = size
-                if self._is_stalled:
-                    self._of_node.release(size, is_small=is_small)
+        if self._next is None and self._waiting is None:
+            reservation = Reservation(self._limit, size, self._unanswered_bytes)
+            if reservation.is_in_limit:
+                self._add(reservation)
             else:
-                self._waiting = asyncio.create_task(self._wait(size, is_small=is_small))
-        return bool(self._granted)
+                self._waiting = asyncio.create_task(self._wait(reservation))
+        return self._next is not None
 
-    def begin(self) -> bool:
-        """Note that the admitted request has begun. Return whether it counts as small."""
-        self._running += self._granted
-        if self._is_small:
-            self._running_small += self._granted
-        self._granted = 0
-        return self._is_small
+    def begin(self) -> Reservation | None:
+        """Return the reservation of the request that begins, if it is a Produce."""
+        reservation, self._next = self._next, None
+        return reservation
 
-    def answered(self, size: int, *, is_small: bool) -> None:
-        """Note that a request is answered. `is_small` is what `begin` returned for it."""
-        self._running -= size
-        if is_small:
-            self._running_small -= size
-        if not self._is_stalled:
-            self._of_node.remove(size, is_small=is_small)
+    def answered(self, reservation: Reservation) -> None:
+        """Release the reservation of a request."""
+        del self._unanswered[reservation]
+        self._unanswered_bytes -= reservation.size
+        reservation.release()
 
-    def leave_limit(self) -> None:
-        """Take the admitted requests out of the node's limit. Later ones still wait for admission, and then leave."""
-        if not self._is_stalled:
-            self._is_stalled = True
-            small, large = self._admitted()
-            self._of_node.release(small, is_small=True)
-            self._of_node.release(large)
+    def suspend(self) -> None:
+        """Leave the limit while the whole connection is a stalled write. Later requests still wait, and then leave."""
+        self._is_suspended = True
+        for reservation in self._unanswered:
+            reservation.suspend()
 
-    def rejoin_limit(self) -> None:
-        """Undo `leave_limit`."""
-        self._is_stalled = False
-        small, large = self._admitted()
-        self._of_node.add(small, is_small=True)
-        self._of_node.add(large)
-
-    def _admitted(self) -> tuple[int, int]:
-        """Return the bytes of the small and of the large requests that are admitted and not answered."""
-        small = self._running_small + (self._granted if self._is_small else 0)
-        return small, self._running + self._granted - small
+    def resume(self) -> None:
+        """Undo `suspend`."""
+        self._is_suspended = False
+        for reservation in self._unanswered:
+            reservation.resume()
 
     def close(self) -> None:
-        """Leave the queue and release all admitted bytes, because the connection has ended."""
+        """Leave the queue and the limit, because the connection has ended."""
         if self._waiting is not None:
             self._waiting.cancel()
-        self.leave_limit()
-        self._running = self._running_small = self._granted = 0
+        self.suspend()
 
-    async def _wait(self, size: int, *, is_small: bool) -> None:
-        if not self._of_node.enter(size, is_small=is_small):  # bytes may have been freed before this task began
-            await self._of_node.wait(size, is_small=is_small, every_s=2 * QUEUE_S, waits_on=lambda: None)
-        self._waiting, self._granted = None, size
-        if self._is_stalled:
-            self._of_node.release(size, is_small=is_small)
+    async def _wait(self, reservation: Reservation) -> None:
+        await reservation.wait(lambda: None, 2 * QUEUE_S)
+        self._waiting = None
+        self._add(reservation)
         self._on_admitted()
+
+    def _add(self, reservation: Reservation) -> None:
+        self._next, self._unanswered[reservation] = reservation, None
+        self._unanswered_bytes += reservation.size
+        if self._is_suspended:
+            reservation.suspend()

@@ -27,7 +27,7 @@ from penstock.node.guard.quotas.interceptor import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
-from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import InFlightLimit, Reservation
 from penstock.node.network.loop_grpc.budgeted_call import budgeted, set_aside
 from penstock.node.network.stall_detector import Key
 from penstock.node.network.stalled_writes import Write
@@ -175,8 +175,6 @@ class _UnansweredBatch(NamedTuple):
     """A batch of a stream, from its append until its result."""
 
     batch_number: int
-    size: int
-    is_small: bool
     acks: int
     topic_id: bytes
     partition: int
@@ -235,8 +233,66 @@ class ProducerService:
         )
 
 
+class _StreamAdmission:
+    """The waits of a stream's requests for the quota, the budget of stalled writes and the node's limit.
+
+    A client that waits is told so: `_changed` is set when there is a pause or a queue time to report.
+    """
+
+    def __init__(self, context: Context, limit: InFlightLimit, meter: QuotaMeter, user: str, changed: Wakeup) -> None:
+        self._context, self._limit, self._user, self._changed = context, limit, user, changed
+        self.meter = meter  # the client's quotas; `is_noted` says whether usage must be recorded
+        self.pause_ms = self.queue_ms = 0  # not yet reported to the client
+        self.quota = ""  # the quota that caused the pause
+
+    async def reserve(self, stream: object, request: ProduceStreamRequest, unanswered_bytes: int) -> Reservation:
+        """Wait until the client's quotas allow a request, and the node admits it."""
+        size = sum([len(item.batch or item.requests) for item in request.batches])
+        if self.meter.is_noted:
+            await turn_to_write(self.meter, size, self._tell_pause)
+        if self._limit.stalled.is_active and request.acks == common_pb2.ACKS_ALL and request.batches:
+            keys = {(item.topic_id, item.partition): None for item in request.batches}
+            await self._wait_for_budget(Write(stream, tuple(keys), self._user, size))
+        reservation = Reservation(self._limit, size, unanswered_bytes)
+        if not reservation.is_in_limit:
+            if not reservation.is_small and self._limit.queue_time_s() >= ALIVE_S:
+                self.tell_queue_time()
+            await reservation.wait(self.tell_queue_time, ALIVE_S)
+        return reservation
+
+    async def _wait_for_budget(self, request: Write) -> None:
+        """Wait while a request has batches for stalled partitions that do not fit. Each is charged once it begins."""
+        stalled = self._limit.stalled
+        admitted = stalled.admit(request, only_if_led=True)
+        try:
+            while not admitted.done():
+                set_aside(self._context)
+                await asyncio.wait((admitted,), timeout=ALIVE_S)
+                if not admitted.done():
+                    self.tell_queue_time()
+        finally:
+            stalled.release(request.id)
+
+    async def charge(self, busy_s: float) -> None:
+        """Charge a request to the quota, and read no more while the client is above it, so flow control slows it."""
+        self.meter.count_request()
+        self.meter.charge_time(busy_s)
+        await paid(self.meter, PRODUCED, self._tell_pause)
+
+    def tell_queue_time(self) -> None:
+        """Tell the client that the node is alive, and for how long the request may still wait."""
+        self.queue_ms = ceil(1000 * min(max(self._limit.queue_time_s(), ALIVE_S), LONGEST_PAUSE_S))
+        self._changed.set()
+
+    def _tell_pause(self, pause_s: float, quota: str) -> None:
+        """Tell the client that a quota throttles it, and release the request's memory reservations meanwhile."""
+        set_aside(self._context)
+        self.pause_ms, self.quota = ceil(1000 * min(pause_s, LONGEST_PAUSE_S)), quota
+        self._changed.set()
+
+
 class ProduceStreamHandler:
-    """One Produce stream: its unanswered bytes, and the results to send."""
+    """One Produce stream: its unanswered batches, and the results to send."""
 
     def __init__(
         self,
@@ -246,9 +302,10 @@ class ProduceStreamHandler:
         limits: NodeLimits,
         meter: QuotaMeter,
     ) -> None:
+        """`unanswered` is the node's limit, which all streams share."""
         self._context, self._call = context, budgeted(context)
         """`_call` holds the request's memory in the node's budget. It is None with grpcio."""
-        self._locator = locator
+        self._locator, self._limits = locator, limits
         self._schemas = locator.schemas
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
         self._is_guarded = not self._permissions.is_open
@@ -256,34 +313,26 @@ class ProduceStreamHandler:
         """Ends the stream when its credentials expire. Its `told` goes into that error, with the last batch taken."""
         if self._reauthorization is not None:
             self._reauthorization.told["last_batch"] = "none"
-        self._of_node = unanswered
-        """The node's limit on unanswered bytes, which all streams share."""
+        self._changed = Wakeup()
+        """Set when there is something to send."""
+        user = self._permissions.identity.known_user
+        self._admission = _StreamAdmission(context, unanswered, meter, user, self._changed)
         self._stalled = unanswered.stalled
+        self._in_flight: dict[Reservation, _UnansweredBatch] = {}
+        """Not by their numbers, which a client may repeat."""
         self._unanswered_bytes = 0
         self._may_read = Wakeup()
         """Set when the unanswered bytes fall below the stream's limit, and when results are sent."""
+        self._results: list[Result] = []
         self._refusals = 0  # the `_weight` of the results
         self._requests: set[asyncio.Task[_Outcome]] = set()  # these append batches with request ids
-        self._reserved = 0
-        """The bytes reserved at the node for the current request's batches that have not begun."""
-        self._is_small = False
-        """Whether the current request counts as small in the node's limit, where it need not wait behind large ones."""
-        self._queue_ms = 0  # not yet reported to the client
-        self._limits = limits
-        self._meter = meter  # the client's quotas; `is_noted` says whether usage must be recorded
-        self._pause_ms = 0  # not yet reported to the client
-        self._quota = ""  # the quota that caused the pause
-        self._results: list[Result] = []
-        self._changed = Wakeup()
-        self._in_flight: dict[int, _UnansweredBatch] = {}
-        """By their `id`, which also stands for them among the stalled writes. A client may repeat its numbers."""
         self._ended = False
 
     async def run(self) -> None:
         """Read and append until the client half-closes the stream, then answer the remaining batches."""
         writer = asyncio.create_task(self._write())
         if self._call is not None:
-            self._call.on_wait = self._tell_queue_time
+            self._call.on_wait = self._admission.tell_queue_time
         self._stalled.senders[self] = None
         try:
             await self._read()
@@ -292,7 +341,6 @@ class ProduceStreamHandler:
             await writer
         finally:
             self._ended = True
-            self._of_node.release(self._reserved, is_small=self._is_small)
             self._leave_if_done()
             for task in (writer, *self._requests):
                 task.cancel()
@@ -313,78 +361,37 @@ class ProduceStreamHandler:
     def _transfer(self, count: int, is_stalled: Callable[[Key], bool]) -> None:
         """Of the latest `count` batches, move those for stalled partitions out of the node's limit."""
         user = self._permissions.identity.known_user
-        for batch_id, batch in islice(reversed(self._in_flight.items()), count):
+        for reservation, batch in islice(reversed(self._in_flight.items()), count):
             key = batch.topic_id, batch.partition
-            waits = batch.acks == common_pb2.ACKS_ALL and is_stalled(key)
-            if waits and self._stalled.transfer(Write(batch_id, (key,), user, batch.size)):
-                self._of_node.release(batch.size, is_small=batch.is_small)
-
-    async def _wait_for_budget(self, request: ProduceStreamRequest, size: int) -> None:
-        """Wait while a request has batches for stalled partitions that do not fit. `_transfer` then charges each."""
-        stalled, keys = self._stalled, {(item.topic_id, item.partition): None for item in request.batches}
-        write = Write(self, tuple(keys), self._permissions.identity.known_user, size)
-        admitted = stalled.admit(write, only_if_led=True)
-        try:
-            while not admitted.done():
-                set_aside(self._context)
-                await asyncio.wait((admitted,), timeout=ALIVE_S)
-                if not admitted.done():
-                    self._tell_queue_time()
-        finally:
-            stalled.release(self)
+            if batch.acks == common_pb2.ACKS_ALL and is_stalled(key):
+                reservation.transfer(key, user)
 
     async def _read(self) -> None:
         while True:
             request = await self._context.read()
             if request is grpc.aio.EOF:
                 return
-            await self._reserve(request)
+            reservation = await self._admission.reserve(self, request, self._unanswered_bytes)
             began_s = perf_counter()
-            if self._reauthorization is not None and request.batches:
-                self._reauthorization.check()
-                self._reauthorization.told["last_batch"] = str(request.batches[-1].batch_number)
-            await self._take(request)
+            try:
+                if self._reauthorization is not None and request.batches:
+                    self._reauthorization.check()
+                    self._reauthorization.told["last_batch"] = str(request.batches[-1].batch_number)
+                await self._take(request, reservation)
+            except BaseException:
+                reservation.suspend()  # it has the bytes of the batches that have not begun
+                raise
             if self._stalled.is_active:
                 self._transfer(len(request.batches), self._stalled.is_stalled)
             del request  # an idle stream would keep it
             if self._call is not None:
                 self._call.release()
-            if self._meter.is_noted:
-                await self._note(perf_counter() - began_s)
+            if self._admission.meter.is_noted:
+                await self._admission.charge(perf_counter() - began_s)
             while self._unanswered_bytes > self._limits.produce_stream_bytes or len(self._results) > MAX_RESULTS:
                 await self._may_read.wait()
 
-    async def _reserve(self, request: ProduceStreamRequest) -> None:
-        """Wait until the client's limits allow the request, and the node admits it."""
-        size = sum([len(item.batch or item.requests) for item in request.batches])
-        if self._meter.is_noted:
-            await turn_to_write(self._meter, size, self._tell)
-        if self._stalled.is_active and request.acks == common_pb2.ACKS_ALL and request.batches:
-            await self._wait_for_budget(request, size)
-        is_small = size + self._unanswered_bytes <= SMALL_BYTES
-        if not self._of_node.enter(size, is_small=is_small):
-            if not is_small and self._of_node.queue_time_s() >= ALIVE_S:
-                self._tell_queue_time()
-            await self._of_node.wait(size, is_small=is_small, every_s=ALIVE_S, waits_on=self._tell_queue_time)
-        self._reserved, self._is_small = size, is_small
-
-    def _tell_queue_time(self) -> None:
-        self._queue_ms = ceil(1000 * min(max(self._of_node.queue_time_s(), ALIVE_S), LONGEST_PAUSE_S))
-        self._changed.set()
-
-    async def _note(self, busy_s: float) -> None:
-        """Charge a request to the quota, and read no more while the client is above it, so flow control slows it."""
-        self._meter.count_request()
-        self._meter.charge_time(busy_s)
-        await paid(self._meter, PRODUCED, self._tell)
-
-    def _tell(self, pause_s: float, quota: str) -> None:
-        """Tell the client that a quota throttles it, and release the request's memory reservations meanwhile."""
-        set_aside(self._context)
-        self._pause_ms, self._quota = ceil(1000 * min(pause_s, LONGEST_PAUSE_S)), quota
-        self._changed.set()
-
-    async def _take(self, request: ProduceStreamRequest) -> None:
+    async def _take(self, request: ProduceStreamRequest, reservation: Reservation) -> None:
         """Append the batches of a request. What they share is checked once."""
         options: _ProduceRequestOptions | PenstockError
         try:
@@ -393,14 +400,12 @@ class ProduceStreamHandler:
             options = error.with_traceback(None)  # a traceback would form a cycle and keep the request
         for item in request.batches:
             if self._refusals > MAX_REFUSALS:
-                await self._wait_for_client()
-            size = len(item.batch or item.requests)
-            fields = item.batch_number, size, self._is_small, request.acks, item.topic_id, item.partition
-            batch = new(_UnansweredBatch, fields)
-            self._in_flight[id(batch)] = batch
-            self._reserved -= size
-            self._unanswered_bytes += size
-            done = partial(self._done, id(batch))
+                await self._wait_for_client(reservation)
+            own = reservation.split(len(item.batch or item.requests))
+            fields = item.batch_number, request.acks, item.topic_id, item.partition
+            self._in_flight[own] = new(_UnansweredBatch, fields)
+            self._unanswered_bytes += own.size
+            done = partial(self._done, own)
             if isinstance(options, PenstockError):
                 done(self._locator.explain(options, item.topic_id, item.partition))
                 continue
@@ -461,14 +466,12 @@ class ProduceStreamHandler:
         self._permissions.check(OPERATION_WRITE, RESOURCE_TYPE_TOPIC, topic.name, item.topic_id.hex())
         return topic, self._locator.leader_of(item.topic_id, item.partition)
 
-    async def _wait_for_client(self) -> None:
+    async def _wait_for_client(self, reservation: Reservation) -> None:
         """Wait until the client reads its errors. Meanwhile, release the memory reserved for the remaining batches."""
-        reserved, self._reserved = self._reserved, 0
-        self._of_node.release(reserved, is_small=self._is_small)
+        reservation.suspend()
         while self._refusals > MAX_REFUSALS:
             await self._may_read.wait()
-        self._of_node.add(reserved, is_small=self._is_small)
-        self._reserved = reserved
+        reservation.resume()
 
     async def _append_later(
         self, append: Callable[[], None], header: BatchHeader, item: ProduceRequestBatch, done: Done
@@ -497,7 +500,8 @@ class ProduceStreamHandler:
             if requested_ms <= 0:
                 raise PenstockError(Reason.INVALID_ARGUMENT, f"timeout is {requested_ms} ms; it must be above 0")
             timeout_ms = min(timeout_ms, requested_ms)
-        return _ProduceRequestOptions(request.acks, wall_ms(), monotonic_ms() + timeout_ms, request.names_partitions)
+        fields = request.acks, wall_ms(), monotonic_ms() + timeout_ms, request.names_partitions
+        return new(_ProduceRequestOptions, fields)
 
     def _append(self, options: _ProduceRequestOptions, item: ProduceRequestBatch, done: Done) -> None:
         acks, now_ms, deadline_ms, is_named = options
@@ -516,13 +520,13 @@ class ProduceStreamHandler:
         fields = (header, payload, acks, now_ms, deadline_ms, expected_offset, leader_epoch, kind, is_named, False)
         partition.append_batch(new(AppendRequest, fields), done)
 
-    def _done(self, batch_id: int, outcome: _Outcome) -> None:
-        batch_number, size, is_small, acks, _, _ = self._in_flight.pop(batch_id)
+    def _done(self, reservation: Reservation, outcome: _Outcome) -> None:
+        batch_number, acks, _, _ = self._in_flight.pop(reservation)
         answered = acks != common_pb2.ACKS_NONE
         if self._unanswered_bytes > self._limits.produce_stream_bytes:
             self._may_read.set()
-        self._unanswered_bytes -= size
-        self._of_node.finish(batch_id, size, is_small=is_small)
+        self._unanswered_bytes -= reservation.size
+        reservation.release()
         if self._ended:
             self._leave_if_done()
         if isinstance(outcome, PenstockError):
@@ -539,15 +543,16 @@ class ProduceStreamHandler:
 
     async def _write(self) -> None:
         """Send results as they arrive. Ends when the client has ended and everything is answered."""
+        admission = self._admission
         while not (self._ended and not self._in_flight and not self._results):
             await self._changed.wait()
-            while self._results or self._pause_ms or self._queue_ms:
-                sending, pause_ms, queue_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms, self._queue_ms
+            while self._results or admission.pause_ms or admission.queue_ms:
+                sending = self._results[:RESULTS_PER_RESPONSE]
                 del self._results[:RESULTS_PER_RESPONSE]
-                self._pause_ms = self._queue_ms = 0
                 if self._refusals or len(sending) >= MAX_RESULTS:
                     self._refusals = sum(_weight(outcome) for _, outcome in self._results)
                     self._may_read.set()
-                response = write_response(sending, pause_ms, self._quota, queue_ms)
+                response = write_response(sending, admission.pause_ms, admission.quota, admission.queue_ms)
+                admission.pause_ms = admission.queue_ms = 0
                 del sending
                 await self._context.write(response)

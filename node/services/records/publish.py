@@ -8,7 +8,7 @@ leader compares a repeat with its log before it answers (`repeats`). `publish_fo
 """
 
 from penstock.node.cluster.forwarding import Forwarder
-from penstock.node.network.in_flight_limit import SMALL_BYTES
+from penstock.node.network.in_flight_limit import Reservation
 from penstock.node.network.loop_grpc.budgeted_call import BudgetedCall
 from penstock.node.process.clock import loop_s, wall_ms
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
@@ -83,8 +83,8 @@ class PublishHandler:
     ) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
         size, deadline, limit = request.ByteSize(), deadline_of(time_remaining_s), self.unanswered
-        call = AwaitedCall(limit, size, served)
-        await limit.hold(size)
+        call = AwaitedCall(Reservation(limit, size), served)
+        await call.reservation.wait()
         try:
             try:
                 self.divide(call, request, size, limited(deadline, self.limit_s), loop_s())
@@ -102,7 +102,7 @@ class PublishHandler:
             return await call.response()
         finally:
             call.parts = []  # those of a refused call refer to it
-            limit.finish(call, size, is_small=size <= SMALL_BYTES)
+            call.reservation.release()
 
     def would_wait(self, call: PublishCall) -> bool:
         """Whether a call that is divided would wait for a stalled partition."""

@@ -8,15 +8,15 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import nullcontext
-from typing import NamedTuple, Protocol, cast
+from typing import Protocol, cast
 
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.network import in_flight_limit
-from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import InFlightLimit, Reservation
 from penstock.node.network.loop_grpc.budgeted_call import BudgetedCall
 from penstock.node.network.loop_grpc.memory import LEAST_REQUEST_BYTES
 from penstock.node.network.stall_detector import Key
-from penstock.node.network.stalled_writes import StalledWrites, Write
+from penstock.node.network.stalled_writes import StalledWrites
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.publish_delivery import time_left_s
@@ -56,25 +56,9 @@ def key_of(part: PublishPart) -> Key:
     return part.topic.topic_id, part.partition
 
 
-class InFlightEntry(NamedTuple):
-    """How a call or a forwarded batch counts at this node."""
-
-    limit: InFlightLimit
-    size: int
-    user: str = ""
-    served: BudgetedCall | None = None
-    """What holds its request in gRPC's memory."""
-
-    def as_write(self, caller: object, key: Key, parts: Iterable[PublishPart]) -> Write:
-        """Return how it counts while it waits for the stalled partition `key`."""
-        memory = CALL_BYTES + max(self.size, RECORD_BYTES * sum(len(part.records) for part in parts))
-        return Write(caller, (key,), self.user, self.size, memory)
-
-    def leave_shared_limits(self) -> None:
-        """Take it out of the limit of bytes in flight and out of gRPC's, because it counts as stalled now."""
-        self.limit.release(self.size, is_small=self.size <= SMALL_BYTES)
-        if self.served is not None:
-            self.served.count_as_stalled()
+def _memory_of(reservation: Reservation, parts: Iterable[PublishPart]) -> int:
+    """Return the memory that a call or a forwarded batch takes while it waits for a stalled partition."""
+    return CALL_BYTES + max(reservation.size, RECORD_BYTES * sum(len(part.records) for part in parts))
 
 
 class PublishCall(ABC):
@@ -89,10 +73,6 @@ class PublishCall(ABC):
         """The indexes of the records by partition, if there are several."""
         self.outcomes: dict[int, Published | PenstockError]
         """The outcomes so far by partition, if there are several."""
-
-    @abstractmethod
-    def entry(self) -> InFlightEntry:
-        """Return how the call counts."""
 
     @abstractmethod
     def answer(self, outcome: CallOutcome) -> None:
@@ -132,18 +112,18 @@ class PublishCall(ABC):
 class AwaitedCall(PublishCall):
     """A call whose task waits for it."""
 
-    __slots__ = ("_answered", "_limit", "_outcome", "_permissions", "_served", "_size")
+    __slots__ = ("_answered", "_outcome", "_permissions", "reservation", "served")
 
-    def __init__(self, limit: InFlightLimit, size: int, served: BudgetedCall | None = None) -> None:
+    def __init__(self, reservation: Reservation, served: BudgetedCall | None = None) -> None:
         PublishCall.__init__(self)
-        self._limit, self._size, self._served, self._permissions = limit, size, served, PERMISSIONS.get()
+        self.reservation, self.served, self._permissions = reservation, served, PERMISSIONS.get()
         self._outcome: CallOutcome
         self._answered: asyncio.Future[None] | None = None
 
-    def entry(self) -> InFlightEntry:
-        """See PublishCall."""
-        user = self._permissions.identity.known_user
-        return InFlightEntry(self._limit, self._size, user, self._served)
+    @property
+    def user(self) -> str:
+        """See _CountedCaller."""
+        return self._permissions.identity.known_user
 
     def answer(self, outcome: CallOutcome) -> None:
         """See PublishCall."""
@@ -156,14 +136,16 @@ class AwaitedCall(PublishCall):
 
         It is called before the parts are queued. `deadline` and `limit_s` are as for `limited`.
         """
-        entry, stalled, served = self.entry(), self._limit.stalled, self._served
+        reservation, stalled, served = self.reservation, self.reservation.limit.stalled, self.served
         key = next((key for key in map(key_of, self.parts) if stalled.would_wait(key, only_if_led=only_if_led)), None)
         if key is None:
             return
         if served is not None and served.is_crowded and stalled.silent_s(key) >= limit_s:
             raise stalled.refusal(key)  # such calls fail anyway by now, and would take all streams of the connection
-        admitted = stalled.admit(entry.as_write(self, key, self.parts), only_if_led=only_if_led)
-        entry.leave_shared_limits()
+        memory = _memory_of(reservation, self.parts)
+        admitted = reservation.queue_as_stalled(key, self.user, memory, only_if_led=only_if_led)
+        if served is not None:
+            served.count_as_stalled()
         if not admitted.done():
             await self._wait_in_queue(admitted, deadline)
             deadline = limited(deadline, limit_s)
@@ -173,13 +155,9 @@ class AwaitedCall(PublishCall):
     async def _wait_in_queue(self, admitted: asyncio.Future[bool], deadline: float) -> None:
         """Meanwhile gRPC leaves large calls for the same topic unread, which is the backpressure on unary calls."""
         head = pb.PublishRequest(topic=self.parts[0].topic.name).SerializeToString()
-        with nullcontext() if self._served is None else self._served.holding_back(head):
+        with nullcontext() if self.served is None else self.served.holding_back(head):
             await asyncio.wait((admitted,), timeout=min(in_flight_limit.PATIENCE_S, deadline - loop_s()))
-        if not admitted.done():
-            self._limit.stalled.time_out(self)
-        elif not admitted.result():  # its partition works again
-            await self._limit.hold(self._size)
-            self._limit.stalled.release(self)
+        await self.reservation.leave_queue(admitted)
 
     async def response(self) -> pb.PublishResponse:
         """Return the response of a call that has entered. Raises PenstockError."""
@@ -209,8 +187,13 @@ class _LeavingFuture(asyncio.Future[None]):
 
 
 class _CountedCaller(Protocol):
-    def entry(self) -> InFlightEntry:
-        """Return how the call or forwarded batch counts."""
+    """A call or a forwarded batch, as it counts at this node."""
+
+    reservation: Reservation
+    user: str
+    """Empty if the caller is not known."""
+    served: BudgetedCall | None
+    """What holds its request in gRPC's memory."""
 
 
 class PublishSender:
@@ -225,12 +208,13 @@ class PublishSender:
 
     def on_check(self, stalled: set[Key]) -> None:
         """See Sender."""
-        flow = self._limit.stalled
         waiting = {part.caller: part for one in self._accumulators for part in one.parts() if key_of(part) in stalled}
         for caller, part in waiting.items():
-            if caller in flow.budget.charges:
-                continue
-            entry = cast("_CountedCaller", caller).entry()
-            parts = caller.parts if isinstance(caller, PublishCall) else [part]
-            if entry.limit is self._limit and flow.transfer(entry.as_write(caller, key_of(part), parts)):
-                entry.leave_shared_limits()
+            self._transfer(cast("_CountedCaller", caller), part)
+
+    def _transfer(self, caller: _CountedCaller, part: PublishPart) -> None:
+        reservation = caller.reservation
+        if reservation.limit is self._limit and reservation.is_in_limit:
+            memory = _memory_of(reservation, caller.parts if isinstance(caller, PublishCall) else [part])
+            if reservation.transfer(key_of(part), caller.user, memory) and caller.served is not None:
+                caller.served.count_as_stalled()

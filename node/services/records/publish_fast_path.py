@@ -8,13 +8,14 @@ from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.access.reauthorization import ended_at_work
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.guard.quotas.rules import PRODUCED
+from penstock.node.network.in_flight_limit import Reservation
 from penstock.node.network.loop_grpc.whole_calls import ListedCall
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import GRPC
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.fast_path import MAX_OBJECTS, CachedAuthorization, FastPath
 from penstock.node.services.records.publish import PublishHandler
-from penstock.node.services.records.publish_calls import CallOutcome, InFlightEntry, PublishCall
+from penstock.node.services.records.publish_calls import CallOutcome, PublishCall
 from penstock.node.services.rpc.readdressing import readdressed
 from penstock.node.services.rpc.requests import LimitedParser
 from penstock.node.services.rpc.status import end_of
@@ -43,18 +44,20 @@ class _Grant:
 class _FastCall(PublishCall):
     """A call of a list, from its check until its answer."""
 
-    __slots__ = ("_fast_path", "_grant", "_listed", "_size")
+    __slots__ = ("_fast_path", "_grant", "_listed", "reservation")
+    served = None
 
-    def __init__(self, fast_path: PublishFastPath, listed: ListedCall, grant: _Grant | None, size: int) -> None:
+    def __init__(self, fast_path: PublishFastPath, listed: ListedCall, grant: _Grant | None) -> None:
         PublishCall.__init__(self)
-        self._fast_path, self._listed, self._grant, self._size = fast_path, listed, grant, size
+        self._fast_path, self._listed, self._grant = fast_path, listed, grant
+        self.reservation: Reservation  # from the end of its check on
 
-    def entry(self) -> InFlightEntry:
-        user = "" if self._grant is None else self._grant.permissions.identity.known_user
-        return InFlightEntry(self._fast_path.limit, self._size, user)
+    @property
+    def user(self) -> str:
+        return "" if self._grant is None else self._grant.permissions.identity.known_user
 
     def answer(self, outcome: CallOutcome) -> None:
-        self._fast_path.ended(self, self._grant, self._size)
+        self._fast_path.ended(self, self._grant)
         if isinstance(outcome, PenstockError):
             self._fast_path.refuse(self._listed, outcome)
         else:
@@ -62,7 +65,7 @@ class _FastCall(PublishCall):
 
     def on_leave(self) -> None:
         self.leave()
-        self._fast_path.ended(self, self._grant, self._size)
+        self._fast_path.ended(self, self._grant)
 
 
 class PublishFastPath(FastPath[_Grant]):
@@ -79,7 +82,7 @@ class PublishFastPath(FastPath[_Grant]):
         """`guard` is None without access control. `most_objects` is the node's limit for any request."""
         super().__init__(METHOD, PRODUCED, _Grant, locator, quotas, guard)
         self._publisher, self._counters = publisher, locator.counters
-        self.limit, self._stalled = publisher.unanswered, publisher.unanswered.stalled
+        self._limit, self._stalled = publisher.unanswered, publisher.unanswered.stalled
         most_objects = min(most_objects, MAX_OBJECTS)
         self._parse = LimitedParser(METHOD, pb.PublishRequest.FromString, most_objects, is_stream=False)
 
@@ -113,13 +116,15 @@ class PublishFastPath(FastPath[_Grant]):
                 and self._guard.reauthorizer.void_credentials(grant.permissions)
             ):
                 return None
-            call = _FastCall(self, listed, grant, size)
+            call = _FastCall(self, listed, grant)
             self._publisher.divide(call, request, size, min(listed.deadline_s, now_s + self._publisher.limit_s), now_s)
         except Exception:  # noqa: BLE001  its handler meets the same error, and reports it
             return None
-        if (self._stalled.is_active and self._publisher.would_wait(call)) or not self.limit.enter(size, is_small=True):
+        is_stalled = self._stalled.is_active and self._publisher.would_wait(call)
+        if is_stalled or not (reservation := Reservation(self._limit, size)).is_in_limit:
             call.leave()
             return None
+        call.reservation = reservation
         self._counters.requests[_COUNTED_AS] += 1
         self._counters.running[_COUNTED_AS] += 1
         listed.on_leave = call.on_leave
@@ -129,10 +134,10 @@ class PublishFastPath(FastPath[_Grant]):
             grant.calls[call] = None
         return call
 
-    def ended(self, call: _FastCall, grant: _Grant | None, size: int) -> None:
+    def ended(self, call: _FastCall, grant: _Grant | None) -> None:
         """Stop counting a call as in progress."""
         self._counters.running[_COUNTED_AS] -= 1
-        self.limit.finish(call, size, is_small=True)
+        call.reservation.release()
         if grant is not None and self._guard is not None:
             del grant.calls[call]
             if not grant.calls:

@@ -5,14 +5,13 @@ from functools import partial
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
 from penstock.node.cluster.forwarding import Stop
 from penstock.node.cluster.multiplexer import Answer
-from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import Reservation
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.records.partition_reads import ForwardingPartitionReader
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.records.publish_calls import (
     AwaitedCall,
-    InFlightEntry,
     PublishSender,
     deadline_of,
     in_flight_limit_of,
@@ -28,25 +27,25 @@ from penstock.v1 import producer_service_pb2 as pb
 class _ForwardedBatch:
     """A batch that another node has passed on by their stream."""
 
-    __slots__ = ("_answer", "_limit", "_size")
+    __slots__ = ("_answer", "reservation")
+    user, served = "", None
 
-    def __init__(self, answer: Answer, limit: InFlightLimit, size: int) -> None:
-        self._answer, self._limit, self._size = answer, limit, size
-
-    def entry(self) -> InFlightEntry:
-        return InFlightEntry(self._limit, self._size)
+    def __init__(self, answer: Answer, reservation: Reservation) -> None:
+        self._answer, self.reservation = answer, reservation
 
     def placed(self, part: PublishPart, offset: int, is_duplicate: bool) -> None:
-        self._limit.finish(self, part.size, is_small=part.size <= SMALL_BYTES)
+        del part
+        self.reservation.release()
         self._answer(pb.PublishedRecord(offset=offset, duplicate=is_duplicate).SerializeToString())
 
     def failed(self, part: PublishPart, error: PenstockError) -> None:
-        self._limit.finish(self, part.size, is_small=part.size <= SMALL_BYTES)
+        del part
+        self.reservation.release()
         self._answer(error)
 
     def stop(self, part: PublishPart) -> None:
         part.leave()
-        self._limit.finish(self, part.size, is_small=part.size <= SMALL_BYTES)
+        self.reservation.release()
 
 
 class ForwardedBatchHandler:
@@ -68,11 +67,11 @@ class ForwardedBatchHandler:
         forward, size = forward_pb2.ForwardPublishRequest.FromString(data), len(data)
         request = forward.publish
         topic, _ = self._locator.known(forward.topic_id, request.partition)
-        limit, stalled = self.unanswered, self.unanswered.stalled
+        stalled = self.unanswered.stalled
         is_stalled = stalled.is_active and stalled.would_wait((topic.topic_id, request.partition), only_if_led=True)
-        if is_stalled or not limit.enter(size, is_small=size <= SMALL_BYTES):
+        if is_stalled or not (reservation := Reservation(self.unanswered, size)).is_in_limit:
             return self._waits.run(partial(self._first_position, forward, timeout_s), answer)
-        batch, deadline = _ForwardedBatch(answer, limit, size), loop_s() + min(timeout_s, self._limit_s)
+        batch, deadline = _ForwardedBatch(answer, reservation), loop_s() + min(timeout_s, self._limit_s)
         part = PublishPart(batch, request, topic, request.partition, request.records[:], size, deadline)
         part.is_dead_letters, part.frees_records = forward.dead_letters, forward.frees_records
         self._led.add(part)
@@ -88,8 +87,8 @@ class ForwardedBatchHandler:
         """Append the records that another node has passed on, to a partition that this node must lead."""
         request, topic_id = forward.publish, forward.topic_id
         size, deadline = request.ByteSize(), deadline_of(time_remaining_s)
-        call = AwaitedCall(self.unanswered, size)
-        await self.unanswered.hold(size)
+        call = AwaitedCall(Reservation(self.unanswered, size))
+        await call.reservation.wait()
         try:
             topic, _ = self._locator.known(topic_id, request.partition)
             records = request.records[:]
@@ -103,7 +102,7 @@ class ForwardedBatchHandler:
             return await call.response()
         finally:
             call.parts = []
-            self.unanswered.finish(call, size, is_small=size <= SMALL_BYTES)
+            call.reservation.release()
 
 
 class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):

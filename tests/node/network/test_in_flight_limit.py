@@ -9,7 +9,8 @@ import pytest
 
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.kafka.server.produce_admission import ProduceAdmission
-from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit, Reservation
+from penstock.node.network.stalled_writes import StalledWrites
 from penstock.node.partitions import AppendResult, Done
 from penstock.node.services.records import producer_service
 from penstock.node.services.records.producer_service import (
@@ -24,6 +25,12 @@ from penstock.v1.common_pb2 import ACKS_ALL
 pytestmark = pytest.mark.long
 
 MIB = 1 << 20
+
+
+async def admitted(limit: InFlightLimit, size: int) -> Reservation:
+    reservation = Reservation(limit, size)
+    await reservation.wait()
+    return reservation
 
 
 async def settle() -> None:
@@ -44,14 +51,11 @@ class Client:
         locator = SimpleNamespace(schemas=None, check_serving=lambda: None)
         stream = ProduceStreamHandler(context, locator, unanswered, NodeLimits(), UNLIMITED.meter("", ""))
         stream._append = lambda _, __, done: self.appended.append(done)
-        self.task = asyncio.create_task(stream.run())
+        self.stream, self.task = stream, asyncio.create_task(stream.run())
 
-    async def send(self, size: int) -> None:
-        self._requests.put_nowait(
-            ProduceStreamRequest(
-                ACKS_ALL, None, [ProduceRequestBatch(0, b"", 0, None, None, bytes(size))], names_partitions=False
-            )
-        )
+    async def send(self, size: int, count: int = 1) -> None:
+        batches = [ProduceRequestBatch(0, b"", 0, None, None, bytes(size))] * count
+        self._requests.put_nowait(ProduceStreamRequest(ACKS_ALL, None, batches, names_partitions=False))
         await settle()
 
     async def answer(self) -> None:
@@ -124,15 +128,15 @@ async def test_who_waits_hears_that_the_node_lives_and_leaves_nothing_behind(
     node: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(producer_service, "ALIVE_S", 0.001)
-    heavy, waiting, admitted, _ = node.clients
-    for client in (heavy, waiting, admitted):
+    heavy, waiting, due, _ = node.clients
+    for client in (heavy, waiting, due):
         await client.send(LEAST_BYTES + 1)
     response = await waiting.responses.get()
     assert (response.queue_time_ms > 0, list(response.results)) == (True, [])
     waiting.task.cancel()
     await settle()
     heavy.appended.pop()(AppendResult(0, 0, 0, 0, 0, duplicate=False))
-    admitted.task.cancel()  # in the moment in which its turn has come
+    due.task.cancel()  # in the moment in which its turn has come
     await settle()
     assert (appended(node), node.unanswered.used) == ([0, 0, 0, 0], 0)
 
@@ -159,10 +163,10 @@ async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for
     ends = [asyncio.Event() for _ in range(6)]
 
     async def call(number: int) -> None:
-        await unanswered.hold(400)
+        reservation = await admitted(unanswered, 400)
         served.append(number)
         await ends[number].wait()
-        unanswered.remove(400, is_small=True)
+        reservation.release()
 
     calls = [asyncio.create_task(call(number)) for number in range(6)]
     await settle()
@@ -196,7 +200,7 @@ async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> N
 async def test_little_requests_take_no_room_from_large_ones(node) -> None:
     large, little, *_ = node.clients
     for _ in range(500):
-        await node.unanswered.hold(60_000)
+        await admitted(node.unanswered, 60_000)
     await little.send(100)
     await large.send(100_000)
     assert appended(node) == [1, 1, 0, 0]
@@ -207,18 +211,18 @@ async def test_little_requests_take_no_room_from_large_ones(node) -> None:
 
 async def test_at_the_limit_little_and_large_requests_take_turns() -> None:
     unanswered = InFlightLimit(MIB)
-    little = [asyncio.create_task(unanswered.hold(60_000)) for _ in range(30)]
-    large = [asyncio.create_task(unanswered.hold(100_000)) for _ in range(3)]
+    little = [asyncio.create_task(admitted(unanswered, 60_000)) for _ in range(30)]
+    large = [asyncio.create_task(admitted(unanswered, 100_000)) for _ in range(3)]
 
     async def entered() -> tuple[int, int]:
         await settle()
         return sum(call.done() for call in little), sum(call.done() for call in large)
 
     assert await entered() == (18, 0)
-    unanswered.remove(60_000, is_small=True)
+    little[0].result().release()
     assert await entered() == (19, 1)
-    unanswered.remove(100_000)
-    unanswered.remove(60_000, is_small=True)
+    large[0].result().release()
+    little[1].result().release()
     assert await entered() == (20, 2)
     for call in (*little, *large):
         call.cancel()
@@ -231,21 +235,20 @@ async def test_answers_to_little_requests_do_not_hide_a_partition_that_stands_st
     assert unanswered.enter(2 * LEAST_BYTES, is_small=False)  # and is never answered
     assert not unanswered.enter(MIB, is_small=False)
     for _ in range(100):
-        await unanswered.hold(60_000)
-        unanswered.remove(60_000, is_small=True)
+        (await admitted(unanswered, 60_000)).release()
     now_s += 1
     assert unanswered.enter(MIB, is_small=False)
 
 
 async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted() -> None:
     unanswered = InFlightLimit(64 * MIB)
-    turns, kinds = ProduceAdmission(unanswered, lambda: None), []
+    turns, begun = ProduceAdmission(unanswered, lambda: None), []
     for size in (100, 200, MIB, 300):
         assert turns.may_begin(size)
-        kinds.append(turns.begin())
-    assert kinds == [True, True, False, False]
-    turns.answered(100, is_small=True)
-    turns.answered(MIB, is_small=False)
+        begun.append(turns.begin())
+    assert [one.is_small for one in begun] == [True, True, False, False]
+    turns.answered(begun[0])
+    turns.answered(begun[2])
     assert turns.may_begin(400)
     assert (unanswered.used, unanswered._large_bytes) == (900, 300)
     turns.close()
@@ -269,3 +272,38 @@ async def test_a_stream_whose_client_takes_no_refusals_stops_and_holds_no_room()
         numbers += [result.batch_number for result in pb.ProduceResponse.FromString(await responses.get()).results]
     assert (numbers, unanswered.used) == (list(range(5_000)), 0)
     task.cancel()
+
+
+async def test_the_bytes_of_a_reservation_count_in_one_place_and_are_released_once() -> None:
+    stalled = StalledWrites(64 * MIB)
+    stalled.is_stalled = lambda key: key == (b"stalled", 0)
+    limit = InFlightLimit(64 * MIB, stalled=stalled)
+    request = Reservation(limit, 3 * MIB)
+    first, second = request.split(MIB), request.split(MIB)
+    assert (limit.used, stalled.budget.used) == (3 * MIB, 0)
+    assert not first.transfer((b"healthy", 0), "")
+    assert [second.transfer((b"stalled", 0), "") for _ in range(2)] == [True, False]
+    assert (limit.used, stalled.budget.used) == (2 * MIB, MIB)
+    request.suspend()
+    assert not request.transfer((b"stalled", 0), "")
+    assert (limit.used, stalled.budget.used) == (MIB, MIB)
+    request.resume()
+    assert limit.used == 2 * MIB
+    for reservation in (request, first, second) * 2:
+        reservation.release()
+    assert (limit.used, limit._large_bytes, stalled.budget.charges) == (0, 0, {})
+
+
+async def test_a_stream_that_is_cancelled_amid_a_request_keeps_only_the_bytes_of_the_batches_that_began() -> None:
+    limit = InFlightLimit(64 * MIB)
+    client = Client(limit)
+
+    def append_and_cancel(_, __, done):
+        client.appended.append(done)
+        raise asyncio.CancelledError
+
+    client.stream._append = append_and_cancel
+    await client.send(1_000, count=3)
+    assert (client.task.cancelled(), limit.used) == (True, 1_000)
+    await client.answer()
+    assert limit.used == 0
