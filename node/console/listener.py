@@ -27,7 +27,7 @@ from penstock.node.network.http_server import (
     HttpBodyConnection,
     HttpLimits,
     HttpListener,
-    NoRoomError,
+    NoCapacityError,
     not_valid,
 )
 from penstock.node.network.tls.credentials import ClientListenerTls
@@ -160,7 +160,7 @@ class ConsoleConnection(HttpBodyConnection):
             answer = _refusal(error.error_status_hint, Reason.INVALID_ARGUMENT, not_valid(error))
         except BodyTooLargeError as error:
             answer = _refusal(413, Reason.INVALID_ARGUMENT, str(error))
-        except NoRoomError as error:
+        except NoCapacityError as error:
             answer = _refusal(503, Reason.OVERLOADED, str(error))
         except PenstockError as error:
             answer = _refusal(_STATUSES.get(error.reason.code, 400), error.reason, error.message)
@@ -241,7 +241,7 @@ class ConsoleConnection(HttpBodyConnection):
         except (ParseError, UnicodeDecodeError) as error:
             raise PenstockError(Reason.INVALID_ARGUMENT, "the request is not valid") from error
         identity, session_id = await self._shared.authenticator.login(login.user, login.secret, self.host)
-        with contextlib.suppress(NoRoomError):  # the session exists, so the caller gets its cookie in any case
+        with contextlib.suppress(NoCapacityError):  # the session exists, so the caller gets its cookie in any case
             await self._admit()
         body = json.dumps({"user": identity.user}).encode()
         return _ConsoleResponse(200, body, (*_JSON, self._cookie(session_id)))

@@ -91,11 +91,11 @@ class TlsTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self._socket.set_write_buffer_limits(0)  # uvloop would hold the handshake back until the turn's end
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  asyncio names it
-        """Return the room behind the unfinished record."""
-        room, size = _buffers.encrypted, len(self.unfinished)
+        """Return the space behind the unfinished record."""
+        space, size = _buffers.encrypted, len(self.unfinished)
         if size:
-            room[:size] = self.unfinished
-        return room[size : size + self._read_bytes]
+            space[:size] = self.unfinished
+        return space[size : size + self._read_bytes]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Decrypt the records that are whole, and pass their content on."""
@@ -165,9 +165,9 @@ class TlsTransport(asyncio.Transport, asyncio.BufferedProtocol):
             self._socket.write(self._outgoing.read())
         return content[:size]
 
-    def _read_record(self, room: memoryview) -> int:
+    def _read_record(self, space: memoryview) -> int:
         try:
-            size = cast("int", self._tls.read(CONTENT_BYTES, cast("bytearray", room)))  # the stubs lack this form
+            size = cast("int", self._tls.read(CONTENT_BYTES, cast("bytearray", space)))  # the stubs lack this form
         except ssl.SSLWantReadError:
             self._had_other_record = True
             return 0
@@ -190,9 +190,9 @@ class TlsTransport(asyncio.Transport, asyncio.BufferedProtocol):
         while content and not (self._is_paused or self._is_closing):
             protocol = self._protocol
             if isinstance(protocol, asyncio.BufferedProtocol):
-                room = cast("memoryview", protocol.get_buffer(len(content)))
-                size = min(len(room), len(content))
-                room[:size], content = content[:size], content[size:]
+                space = cast("memoryview", protocol.get_buffer(len(content)))
+                size = min(len(space), len(content))
+                space[:size], content = content[:size], content[size:]
                 protocol.buffer_updated(size)
             else:
                 data, content = bytes(content), b""

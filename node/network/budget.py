@@ -43,7 +43,7 @@ BEGUN_BYTES = 2 << 20
 """The part of that which new connections leave to those that have finished their handshake."""
 OWN_SHARE = 8
 """An address leaves this fraction of what it was promised to other addresses."""
-LOOK_AGAIN_S = 0.02  # how often waiting connections are checked for room
+LOOK_AGAIN_S = 0.02  # how often waiting connections are checked against the free memory
 BEGUN_PER_LOOK = 16  # the most connections that go on at one such check
 TURN_US = 25_000
 UNAUTHENTICATED_TURN_US = 4_000
@@ -130,7 +130,7 @@ class NodeBudget:
     ) -> None:
         """Begin a protocol over TLS. The handshake counts as a connection that has not authenticated.
 
-        Raises OSError. The calling task is cancelled if the connection must make room.
+        Raises OSError. The calling task is cancelled if the connection must give way to others.
         """
         account = ConnectionAccount(self, None, connection.getpeername()[0])
         account.expect_login(cast("Any", asyncio.current_task()).cancel, _nothing)
@@ -147,7 +147,7 @@ class NodeBudget:
         `has_begun` is for a connection that has finished its handshake. Cancel the future to leave the line.
         """
         key = host, has_begun
-        if size <= _room(self._promised(), *key):
+        if size <= _promisable_bytes(self._promised(), *key):
             return None
         loop = asyncio.get_running_loop()
         self._look = self._look or loop.call_later(LOOK_AGAIN_S, self._admit)
@@ -175,7 +175,7 @@ class NodeBudget:
         promised, left = self._promised(), BEGUN_PER_LOOK
         for key in heapq.nsmallest(left, reversed(self._lines), key=lambda key: (promised[key[0]], not key[1])):
             for granted, size in reversed(self._lines[key].items()):
-                if not left or size > _room(promised, *key):
+                if not left or size > _promisable_bytes(promised, *key):
                     self.refusals.note(f"new connections from {key[0]} wait for room to log in", loop_s())
                     break
                 if not granted.done():
@@ -240,7 +240,7 @@ class NodeBudget:
                 del self._quiet[account.host]
 
 
-def _room(promised: Counter[str], host: str, has_begun: bool) -> int:
+def _promisable_bytes(promised: Counter[str], host: str, has_begun: bool) -> int:
     """Return how much more memory can be promised to a connection."""
     return PROMISED_BYTES - promised.total() - promised[host] // OWN_SHARE - (0 if has_begun else BEGUN_BYTES)
 
@@ -324,7 +324,7 @@ class ConnectionAccount:
         return account
 
     def may_work(self) -> bool:
-        """Return whether this turn has room for more. If not, stop reading and call `wait`."""
+        """Return whether this turn has time for more. If not, stop reading and call `wait`."""
         return self._turn.left_us > 0
 
     def spend(self, cost_us: int) -> None:
@@ -337,11 +337,11 @@ class ConnectionAccount:
             self._done_us = max(self._done_us, turn.served_us) + cost_us
 
     def wait(self, resume: Callable[[], None]) -> None:
-        """Have `resume` called once, in a later turn that has room, also if the connection has ended by then."""
+        """Have `resume` called once, in a later turn that has time left, also if the connection has ended by then."""
         self._turn.wait(self._done_us, resume)
 
     async def turn(self, cost_us: int) -> None:
-        """Wait until a turn has room, and count work that the caller then begins."""
+        """Wait until a turn has time left, and count work that the caller then begins."""
         if self.may_work():
             self.spend(cost_us)
             return

@@ -37,7 +37,7 @@ class HeavyWork:
         self._poll_timer: asyncio.TimerHandle | None = None
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether a new request may be parsed now."""
         return self.left_us > 0 and not self._is_clogged()
 
@@ -49,7 +49,7 @@ class HeavyWork:
             loop.call_soon(loop.call_soon, self._renew)  # handlers run in the next turn
 
     def wait(self, resume: Callable[[], None]) -> None:
-        """Have `resume` called once, when there is room for a new request. Call this only if `has_room` is False."""
+        """Have `resume` called once, when a new request may be parsed. Call this only if `has_capacity` is False."""
         self._line.append(resume)
         self._schedule_poll()
 
@@ -101,7 +101,7 @@ class HeavyWork:
         self._admit()
 
     def _admit(self) -> None:
-        while self._line and self.has_room:
+        while self._line and self.has_capacity:
             self._rounds_without_new = 0
             self._line.popleft()()
         if not self._line:

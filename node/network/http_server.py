@@ -37,7 +37,7 @@ LARGE_BYTES = 1 << 20
 """Requests and responses above this size must leave a quarter of that memory to the others."""
 MAX_PAGES_BYTES = 16 << 20
 """The limit on the size of the distinct pages that are being sent. Two pages are always allowed."""
-ROOM_S = 20.0
+MEMORY_WAIT_S = 20.0
 """The longest wait for memory."""
 LOOK_S = 0.1
 """How often a connection that waits for memory checks again."""
@@ -53,7 +53,7 @@ class HttpMemory:
         self._looked_s = float("-inf")
 
     def take(self, connection: HttpConnection, size: int, *, is_due: bool = False) -> bool:
-        """Change a connection's reservation to `size` if there is room. If not, end the connections that stall.
+        """Change a connection's reservation to `size` if it fits. If not, end the connections that stall.
 
         With `is_due` (a ready response), twice the limit may be used. A connection that is alone may keep any size.
         """
@@ -112,7 +112,7 @@ STALL_S = 2.0
 LEAST_BYTES_PER_S = 64 << 10
 """A client stalls when it is STALL_S behind this rate. It is then disconnected if others need its memory."""
 MAX_HEAD_BYTES = MAX_HEADERS_BYTES
-"""Room for the largest token, and for a subject of 1,000 characters, which has up to 12,000 when it is escaped."""
+"""Enough for the largest token, and for a subject of 1,000 characters, which has up to 12,000 when it is escaped."""
 MAX_HEAD_LINES = 200
 MAX_BLANKS = 32
 """The most consecutive spaces and tabs in a head. The time that h11 takes can be quadratic in their number."""
@@ -403,7 +403,7 @@ class BodyTooLargeError(Exception):
         super().__init__(f"the request has more than {most} bytes")
 
 
-class NoRoomError(Exception):
+class NoCapacityError(Exception):
     """Raised when a request gets no memory or no connection slot. The request has had no effect."""
 
     def __init__(self, what: str) -> None:
@@ -414,9 +414,9 @@ class HttpBodyConnection(HttpConnection):
     """An HTTP connection whose clients log in, and send and get bodies within the limits of the node."""
 
     async def _admit(self) -> None:
-        """Admit a client that may use the port, before its request is served. Raises NoRoomError."""
+        """Admit a client that may use the port, before its request is served. Raises NoCapacityError."""
         if not self._listener.demand_slot(self):
-            raise NoRoomError("connections")
+            raise NoCapacityError("connections")
         self._is_late = False
         if not self._account.is_authenticated:
             self._account.authenticated()
@@ -424,14 +424,14 @@ class HttpBodyConnection(HttpConnection):
         await self._pay(HANDLER_US)
 
     async def _body(self, headers: Mapping[str, str], most: int, work_bytes: int = 0) -> bytes:
-        """Read the body of a request, and wait for the time to parse it. Raises BodyTooLargeError and NoRoomError.
+        """Read the body of a request, and wait for the time to parse it. Raises BodyTooLargeError and NoCapacityError.
 
         Memory is reserved as soon as the body is not small, or at once if the handler needs `work_bytes`.
         """
         size = 0 if "transfer-encoding" in headers else int(headers.get("content-length", "0"))
         if size > most:
             raise BodyTooLargeError(most)
-        if has_room := work_bytes > 0:
+        if has_reserved := work_bytes > 0:
             await self._reserve(work_bytes + parsed_bytes(size or most))
         if self._http.they_are_waiting_for_100_continue:
             self._put(h11.InformationalResponse(status_code=100, headers=[]))
@@ -441,9 +441,9 @@ class HttpBodyConnection(HttpConnection):
                 body += event.data
                 if len(body) > most:
                     raise BodyTooLargeError(most)
-                if not has_room and parsed_bytes(len(body)) > FREE_BYTES:
+                if not has_reserved and parsed_bytes(len(body)) > FREE_BYTES:
                     await self._reserve(parsed_bytes(size or most))
-                    has_room = True
+                    has_reserved = True
         if not isinstance(event, h11.EndOfMessage):
             raise ConnectionResetError("the client left in the middle of a request")
         await self._pay(min(len(body), MAX_PARSING_US))
@@ -454,11 +454,11 @@ class HttpBodyConnection(HttpConnection):
         return not self._account.is_authenticated or self._listener.memory.take(self, size, is_due=is_due)
 
     async def _reserve(self, size: int) -> None:
-        """Wait until the connection's reservation can be changed to `size`. Raises NoRoomError."""
-        ends_s = loop_s() + ROOM_S
+        """Wait until the connection's reservation can be changed to `size`. Raises NoCapacityError."""
+        ends_s = loop_s() + MEMORY_WAIT_S
         while not self._take(size):
             if self._is_lost or loop_s() >= ends_s:
-                raise NoRoomError("large requests and responses")
+                raise NoCapacityError("large requests and responses")
             self._take(0)
             await asyncio.sleep(LOOK_S)
         self._patience_s = STALL_S
@@ -466,7 +466,7 @@ class HttpBodyConnection(HttpConnection):
     async def _fitting(self, make: Callable[[], Awaitable[bytes]]) -> bytes:
         """Make a response body. If there is no memory for it, drop it, wait for memory, and make it again.
 
-        Raises NoRoomError. `make` must change nothing.
+        Raises NoCapacityError. `make` must change nothing.
         """
         body = await make()
         if self._take(size := len(body)):

@@ -6,7 +6,7 @@ CALM_S = 15.0
 
 
 class LastingRefusals:
-    """The latest run of events in which a node has kept a connection out, or has ended one for lack of room."""
+    """The latest run of events in which a node has kept a connection out, or has ended one for lack of capacity."""
 
     def __init__(self) -> None:
         self._first_s = self._last_s = float("-inf")

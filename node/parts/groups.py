@@ -33,7 +33,7 @@ from penstock.node.parts.subsystem import (
     Ticks,
 )
 from penstock.node.process.scheduling import LoopWorkBudget
-from penstock.node.requests import group_room
+from penstock.node.requests import group_eviction
 from penstock.node.requests.copied_batches import CopiedBatchWriter
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher, LocalOffsetLookup
 from penstock.node.services.coordination.group_lag import TierTimeCache
@@ -89,7 +89,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         )
         self.coordinators = LocalGroupCoordinators(records.coordinator_host, coordinator_dependencies)
         self._peers = MultiplexClient()
-        self._evictions = group_room.GroupRoomRequester(
+        self._evictions = group_eviction.GroupEvictionRequester(
             node_id, self._view, self.coordinators.evictor, self._forwarder, self._peers, node.spawn
         )
         self.lag_stats = GroupLagStats(
@@ -143,7 +143,7 @@ class ConsumerGroupSubsystem(CoordinatingSubsystem):
         groups = self.service(reader).handler()
         services.client.add_generic_rpc_handlers((groups, self.mirror_service(reader).handler()))
         services.for_remote_subscriptions.append(groups)
-        services.multiplexed[group_room.METHOD] = self._evictions.answer
+        services.multiplexed[group_eviction.METHOD] = self._evictions.answer
         forwarded = GroupService(
             self.coordinators, GroupRequestRouter(self.coordinators, None), reader, self.leaders, self.tier_times
         )

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from penstock.node.kafka.server.frames import (
-    ROOM_BYTES,
+    BUFFER_BYTES,
     FrameReader,
     GrpcPrefaceError,
     client_id_of,
@@ -58,11 +58,11 @@ def framed(content: bytes) -> bytes:
 @few
 def test_frames(stream: bytes, data: st.DataObject) -> None:
     """In whatever pieces they arrive."""
-    frames, left = FrameReader(memoryview(bytearray(ROOM_BYTES))), stream
+    frames, left = FrameReader(memoryview(bytearray(BUFFER_BYTES))), stream
     with contextlib.suppress(KafkaDecodeError, GrpcPrefaceError):
         while left:
-            count = min(data.draw(st.integers(1, 60)), len(left), len(frames.room()))
-            frames.room()[:count] = left[:count]
+            count = min(data.draw(st.integers(1, 60)), len(left), len(frames.free_space()))
+            frames.free_space()[:count] = left[:count]
             left = left[count:]
             frames.received(count)
             while (frame := frames.following()) is not None:

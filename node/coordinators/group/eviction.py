@@ -1,8 +1,8 @@
 """Evicts this node's idle groups for the cluster's limit of groups, or a prefix's quota (ADRs 21, 49).
 
 Groups without offsets go while a limit is near. A group with offsets goes only for a new one that the limit has
-refused, when that group's coordinator asks (`node/requests/group_room.py`). The functions are pure, and the class runs
-on the loop thread. Rule numbers refer to docs/internals/replication-rules.md.
+refused, when that group's coordinator asks (`node/requests/group_eviction.py`). The functions are pure, and the class
+runs on the loop thread. Rule numbers refer to docs/internals/replication-rules.md.
 """
 
 import asyncio

@@ -109,7 +109,7 @@ class _Planner:
         self._completed = table.copies.sources.get(source.origin, SourceProgress()).completed
         self._plan = AccessPlan()
         self._wanted = set[AccessItem]()
-        self._room_for_users = MAX_USERS - len(table.users)
+        self._users_left = MAX_USERS - len(table.users)
 
     def plan(self) -> AccessPlan:
         theirs = self._source.table.users
@@ -170,9 +170,9 @@ class _Planner:
     # ---- users
 
     def _create(self, name: str) -> bool:
-        objection = None if self._room_for_users > 0 else f"this cluster has {MAX_USERS} users, which is the limit"
+        objection = None if self._users_left > 0 else f"this cluster has {MAX_USERS} users, which is the limit"
         is_created = self._add(AccessItem(USER, name), objection)
-        self._room_for_users -= is_created
+        self._users_left -= is_created
         return is_created
 
     def _merge_user(self, ours: UserInfo, theirs: UserInfo | None) -> None:
@@ -196,7 +196,7 @@ class _Planner:
             self._leave_out(user, "it is gone at the source, but has tokens, a password or roles that stay here")
             gone.remove(user)
         self._plan.removed |= gone
-        self._room_for_users += user in gone
+        self._users_left += user in gone
 
     def _claim_shared(self, ours: UserInfo, here: set[AccessItem], there: set[AccessItem]) -> None:
         """An administrator keeps as its own all that was made here, except credentials beside one only it has."""
@@ -215,25 +215,25 @@ class _Planner:
         too_strong = None
         if self._administrators.has(ours.name) and ours.name not in self._source.administrators:
             too_strong = "the user is an administrator here, and not at the source"
-        room = MAX_USER_TOKENS - sum(item.kind == TOKEN for item in kept)
+        left = MAX_USER_TOKENS - sum(item.kind == TOKEN for item in kept)
         for token_id in sorted(theirs.tokens.keys() - ours.tokens.keys()):
             taken = "another user here has a token with this id" if token_id in self._table.token_users else None
-            full = None if room > 0 else f"the user has {MAX_USER_TOKENS} tokens here, which is the limit"
-            room -= self._add(AccessItem(TOKEN, ours.name, token_id), too_strong or taken or full)
+            full = None if left > 0 else f"the user has {MAX_USER_TOKENS} tokens here, which is the limit"
+            left -= self._add(AccessItem(TOKEN, ours.name, token_id), too_strong or taken or full)
         passwords = {password_item(ours.name, one) for one in theirs.scram.values()}
         has_other = any(item.kind == PASSWORD for item in kept - passwords)
         for item in passwords - kept:
             self._add(item, too_strong or ("the user has another password here, which stays" if has_other else None))
 
     def _add_roles(self, ours: UserInfo, theirs: UserInfo, kept: set[AccessItem]) -> None:
-        room = MAX_USER_ROLES - sum(item.kind == ROLE for item in kept)
+        left = MAX_USER_ROLES - sum(item.kind == ROLE for item in kept)
         for role in sorted(set(theirs.roles) - set(ours.roles)):
-            objection = None if room > 0 else f"the user has {MAX_USER_ROLES} roles here, which is the limit"
+            objection = None if left > 0 else f"the user has {MAX_USER_ROLES} roles here, which is the limit"
             if self._administrators.is_given_by(role):
                 objection = "the role would make an administrator here. If that is meant, give it to the user here"
             elif self._administrators.need_acls(ours.name):
                 objection = "the user is an administrator here by an ACL, and a role's denials could stop it"
-            room -= self._add(AccessItem(ROLE, ours.name, role), objection)
+            left -= self._add(AccessItem(ROLE, ours.name, role), objection)
 
     def _needed(self, ours: UserInfo, theirs: UserInfo | None, gone: set[AccessItem]) -> set[AccessItem]:
         """Return those of a user's items whose removal could lock an administrator out, or make one."""
@@ -305,10 +305,10 @@ class _Planner:
 
     def _add_acls(self, acls: set[AclInfo]) -> None:
         """Denials come first, so that no ACL is added without those that limit it."""
-        room = MAX_ACLS - len(self._table.acls) + sum(item.kind == ACL for item in self._plan.removed)
+        left = MAX_ACLS - len(self._table.acls) + sum(item.kind == ACL for item in self._plan.removed)
         for acl in sorted(acls, key=lambda one: (not one.denies, one)):
-            full = None if room > 0 else f"this cluster has {MAX_ACLS} ACLs, which is the limit"
-            room -= self._add(acl_item(acl), full)
+            full = None if left > 0 else f"this cluster has {MAX_ACLS} ACLs, which is the limit"
+            left -= self._add(acl_item(acl), full)
 
 
 def _tokens_ending_with(user: UserInfo, gone: set[AccessItem]) -> set[AccessItem]:

@@ -58,7 +58,7 @@ class QuotaAccounts:
         return max(paid_s - now_s, -BURST_S)
 
     def _key(self, rule: EffectiveQuota, now_s: float) -> tuple[str, QuotaEntity]:
-        """Return the key of an account. Makes room for it if it is a new one."""
+        """Return the key of an account. For a new one, idle accounts may be forgotten."""
         key = rule.key, rule.payer
         if key in self._paid or len(self._paid) < self._sweep_at:
             return key

@@ -88,9 +88,9 @@ class _DelayedFetch:
         request: FetchRequest,
         wanted: dict[FetchPartitionKey, FetchPartition],
         context: RequestContext,
-        room: int | None,
+        max_bytes: int | None,
     ) -> None:
-        """`room` is the limit on records in bytes, or None if the client is above its quota and gets none."""
+        """`max_bytes` is the limit on records in bytes, or None if the client is above its quota and gets none."""
         self._request = request
         self._wanted = wanted
         self._context = context
@@ -98,8 +98,8 @@ class _DelayedFetch:
         self._services = context.services
         self._isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
         self._locality = self._services.locator.locality_of(request.rack_id)  # the consumer's rack, compared with ours
-        self._room = MAX_RESPONSE_BYTES if room is None else room
-        self._may_read = room is not None
+        self._max_bytes = MAX_RESPONSE_BYTES if max_bytes is None else max_bytes
+        self._may_read = max_bytes is not None
         self._bytes = 0  # the size of the records found so far
         self._responses = context.connection.limits.responses  # the memory budget of all responses
         self._is_urgent = False  # an error or a redirect must not wait
@@ -145,7 +145,7 @@ class _DelayedFetch:
         charge_fetched(self._context, self._bytes)
 
     def _is_enough(self) -> bool:
-        if self._is_urgent or self._bytes >= self._request.min_bytes or self._bytes >= self._room:
+        if self._is_urgent or self._bytes >= self._request.min_bytes or self._bytes >= self._max_bytes:
             return True
         # Memory is scarce: do not wait with records.
         return bool(self._bytes) and self._responses.used > SHORT_RESPONSE_BYTES
@@ -190,7 +190,7 @@ class _DelayedFetch:
         return followers[(connection_id + leading.key.partition) % len(followers)]
 
     async def _read(self, keys: Iterable[FetchPartitionKey]) -> None:
-        """Read what these partitions have now, as far as there is room."""
+        """Read what these partitions have now, up to the limit of the response."""
         for key in keys:
             earlier_result = self.found.get(key)
             if earlier_result is not None and earlier_result.error_code:
@@ -213,7 +213,7 @@ class _DelayedFetch:
             return PartitionData(key.partition, ErrorCode.UNKNOWN_LEADER_EPOCH, -1)
         request = PartitionReadRequest(
             wanted.fetch_offset,
-            min(max(1, wanted.partition_max_bytes), max(1, self._room - self._bytes)),
+            min(max(1, wanted.partition_max_bytes), max(1, self._max_bytes - self._bytes)),
             self._isolation,
             epoch if epoch >= 0 else None,
             last_epoch if last_epoch >= 0 else None,
@@ -228,12 +228,13 @@ class _DelayedFetch:
         records = 0
         if replica.is_leader and request.offset >= replica.high_watermark:  # nothing is new
             replica.check_position(request)
-        elif self._may_read and (self._bytes < self._room or not self._bytes):
+        elif self._may_read and (self._bytes < self._max_bytes or not self._bytes):
             buffers, records = await self._buffers(replica, request)
         if not buffers and not replica.is_leader:  # the read, which checks the position, may have been skipped
             replica.check_position(request)
         size = sum(map(len, buffers))
-        if self._bytes and self._bytes + size > self._room:  # one batch alone is sent even if it is too large (KIP-74)
+        # One batch alone is sent even if it is too large (KIP-74).
+        if self._bytes and self._bytes + size > self._max_bytes:
             buffers, records, size = [], 0, 0
         self._bytes += size
         self._sent[key] = (replica.traffic, records, size)

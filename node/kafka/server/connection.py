@@ -217,8 +217,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         del sizehint
         memory = self._shared.memory
         if memory.used > memory.limit and not self._memory.arriving:
-            return self._frames.room()[:FULL_POOL_READ_BYTES]
-        return self._frames.room()
+            return self._frames.free_space()[:FULL_POOL_READ_BYTES]
+        return self._frames.free_space()
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process the bytes that were received."""
@@ -379,7 +379,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._account.spend(REQUEST_US)
         if self.is_stranger:
             raise KafkaDecodeError(f"{api.name} has more than {LIGHT_ITEMS} items before a login")
-        if not heavy.has_room:
+        if not heavy.has_capacity:
             heavy.wait(self._on_loop_time)
             return None
         try:

@@ -20,7 +20,7 @@ MAX_PASSWORD_BYTES = 16 << 10
 """The largest request of a password login. PLAIN has the name twice and the password: 1,000 4-byte characters each."""
 MAX_LOGIN_BYTES = MAX_TOKEN + MAX_STRANGER_BYTES
 """The largest request of a login by OAUTHBEARER."""
-ROOM_BYTES = 256 << 10
+BUFFER_BYTES = 256 << 10
 """The size of the receive buffer that all connections share."""
 MAX_HEADER_TAGS = 16
 """The maximum number of tagged fields in a header. Kafka has defined none."""
@@ -34,7 +34,7 @@ _HEADER = Struct(">hhi")
 _RESPONSE_HEADER = Struct(">ii")
 _WITHOUT_LISTS = (12, 17, 18, 22, 25, 26, 29, 36, 60)
 """The keys of the APIs whose requests are always small, such as Heartbeat (12) and ApiVersions (18)."""
-_LARGEST = {0: MAX_FRAME_BYTES} | dict.fromkeys(_WITHOUT_LISTS, ROOM_BYTES)
+_LARGEST = {0: MAX_FRAME_BYTES} | dict.fromkeys(_WITHOUT_LISTS, BUFFER_BYTES)
 """The largest request by API key, if it is not MAX_OTHER_BYTES."""
 _NOTHING = memoryview(b"")
 
@@ -54,8 +54,8 @@ class RequestHeader(NamedTuple):
 class FrameReader:
     """A receive buffer that cuts a connection's bytes into requests.
 
-    Receive into `room()`, call `received`, and take requests with `following` until it returns None. A request is a
-    view into memory that is used again for the next one.
+    Receive into `free_space()`, call `received`, and take requests with `following` until it returns None. A request
+    is a view into memory that is used again for the next one.
     """
 
     def __init__(self, shared: memoryview) -> None:
@@ -104,14 +104,14 @@ class FrameReader:
         """Whether requests may have arrived that were not taken."""
         return self._part is None and bool(self.untaken or self._first)
 
-    def room(self) -> memoryview:
+    def free_space(self) -> memoryview:
         """Return the buffer for the next bytes."""
         if self._part is None:
             return self._shared
         return memoryview(self._part)[self._filled : self._size]
 
     def received(self, count: int) -> None:
-        """Note that `count` bytes were written into `room()`."""
+        """Note that `count` bytes were written into `free_space()`."""
         if self._part is not None:
             self._filled += count
         elif self.untaken:
@@ -183,7 +183,7 @@ class FrameReader:
         return None
 
     def _check_size(self, begun: Buffer | bytearray) -> None:
-        if self._size > ROOM_BYTES and len(begun) >= 6:
+        if self._size > BUFFER_BYTES and len(begun) >= 6:
             # The API key follows the size prefix.
             key = int.from_bytes(begun[4:6], "big")
             if self._size - 4 > _LARGEST.get(key, MAX_OTHER_BYTES):

@@ -66,7 +66,7 @@ class KafkaListenerState[C: ListedConnection]:
         self.counts = KafkaRequestCounter(services.locator.counters)
         self.pass_on = pass_on
         """Takes over a gRPC connection, with the bytes that were already read from it."""
-        self.receive_buffer = memoryview(bytearray(frames.ROOM_BYTES))
+        self.receive_buffer = memoryview(bytearray(frames.BUFFER_BYTES))
         self.connections: dict[int, C] = {}
         self.opened = 0  # the number of connections so far, which gives each its id
         self.memory: RequestMemoryPool[C] = RequestMemoryPool(services.config.limits.produce_node_bytes)

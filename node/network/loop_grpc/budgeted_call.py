@@ -85,7 +85,7 @@ class BudgetedConnection(Holder, Protocol):
     user: str | None
 
     def count_for(self, user: str) -> None:
-        """Count the connection as a user's. Raises OVERLOADED, and ends it, if that user has no room for it."""
+        """Count the connection as a user's. Raises OVERLOADED, and ends it, if that user may have no more."""
 
     def count_unauthenticated(self) -> None:
         """Tell the account what the connection holds now."""

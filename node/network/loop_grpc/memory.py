@@ -5,7 +5,7 @@ window:
 
 - A larger message gets window for its remaining bytes once memory is reserved for it. The reservation lasts as long as
   the handler has the message.
-- A stream may send ahead of its reader as long as the node has room.
+- A stream may send ahead of its reader as long as the node has free memory.
 
 Decompressing and parsing take reservations too. A call reserves for receiving, decompressing and parsing in that order,
 so calls cannot deadlock. A response with records takes a reservation before they are read from the log. Data that
@@ -229,7 +229,7 @@ class CallMemory:
                 holder.shed()
 
     def grant_ahead(self, call: Call, most: int) -> int:
-        """Return how much a stream may send ahead from now on: its share of the room, up to `most`."""
+        """Return how much a stream may send ahead from now on: its share of the free memory, up to `most`."""
         now_s, ahead = loop_s(), self._ahead
         self.end_ahead(call)
         while ahead and ahead[oldest := next(iter(ahead))][1] < now_s - AHEAD_S:
@@ -297,8 +297,8 @@ class CallMemory:
         blocking = [call for pool in waiting for call in pool.reservations if call.is_with_handler]
         self._blocking_checks = {call: self._blocking_checks.get(call, 0) + 1 for call in blocking}
         for call, checks in self._blocking_checks.items():
-            has_room = self.unreserved_bytes < self._most_unreserved_bytes // 2
-            if checks >= (SITTING_CHECKS if has_room else LAST_SITTING_CHECKS):
+            has_capacity = self.unreserved_bytes < self._most_unreserved_bytes // 2
+            if checks >= (SITTING_CHECKS if has_capacity else LAST_SITTING_CHECKS):
                 call.set_aside()
         self.shed()
 
@@ -352,7 +352,7 @@ class CallMemory:
             call.refuse_overloaded("too many responses wait for their clients")
             return
         pool.reservations.setdefault(call, 0)
-        pool.release(call, size)  # sets the reservation to `size`, without waiting for room
+        pool.release(call, size)  # sets the reservation to `size`, without waiting for free memory
         if pool.used >= pool.limit:
             self.check_soon()
 

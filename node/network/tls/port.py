@@ -68,7 +68,7 @@ _log = logging.getLogger(__name__)
 
 MAX_BEGINNING = 500
 MAX_IN_LINE = 2_000
-"""So many more may wait for room in the budget. Only there can other addresses go first, not in the backlog."""
+"""So many more may wait for memory in the budget. Only there can other addresses go first, not in the backlog."""
 BEGUN_PER_TURN = 16
 """How many connections begin per turn. A busy node has about ten turns a second, and clients wait for 2 s."""
 OPENING_S = 10.0
@@ -103,7 +103,7 @@ class ConnectionAcceptor:
         self._unstarted: set[socket.socket] = set()  # a task that is cancelled before its start closes nothing
         self._has_room = asyncio.Event()
         self._complaints = RateLimitedLogger(_log)
-        self._in_line = 0  # how many wait for room in the budget
+        self._in_line = 0  # how many wait for memory in the budget
         self._begun = 0  # how many have begun in this turn of the loop
         self._waiting: dict[asyncio.Task[None], tuple[asyncio.Future[None], socket.socket]] = {}  # for a later turn
 
@@ -291,7 +291,7 @@ async def open_port(
     Handshakes and logins count in `budget`. Without it, the port gets its own.
     """
     handshakes = budget or NodeBudget()
-    if tls is None and not handshakes.most_quiet:  # nobody has to log in, so nobody has to wait for room
+    if tls is None and not handshakes.most_quiet:  # nobody has to log in, so nobody has to wait for memory
         loop = asyncio.get_running_loop()
         if endpoint.is_wildcard:  # asyncio would serve only IPv6 on [::]
             return await loop.create_server(new_protocol, sock=listening_sockets(endpoint)[0], backlog=BACKLOG)

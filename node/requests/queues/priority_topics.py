@@ -20,8 +20,8 @@ from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
 
-NO_ROOM_S = 60.0
-"""A topic for which a queue had no room is left out for this long."""
+LEFT_OUT_S = 60.0
+"""A topic for which a queue had no capacity is left out for this long."""
 BEGIN_S = 5.0
 """The creation of a topic waits at most this long for queues to begin in it."""
 
@@ -51,7 +51,7 @@ class PriorityTopics:
         self._router = router
         self._included: dict[str, TopicNames] = {}
         """A cache of `included_topics` in the current image, by queue."""
-        self._no_room: dict[tuple[int, bytes], float] = {}
+        self._left_out: dict[tuple[int, bytes], float] = {}
         """Until when a topic is left out, by the ids of queue and topic."""
         self._waiting: dict[str, dict[asyncio.Timeout, _WaitingCall]] = {}
         """The calls that wait for jobs, by queue. Each has the timeout that interrupts it."""
@@ -82,12 +82,12 @@ class PriorityTopics:
         return {key: topic for key, topic in included.items() if may(OPERATION_READ, RESOURCE_TYPE_TOPIC, topic)}
 
     async def begin(self, info: QueueInfo, permissions: CallerPermissions, timeout_s: float) -> None:
-        """Let a queue begin in the included topics that the caller may read, as far as it has room."""
+        """Let a queue begin in the included topics that the caller may read, as far as it has capacity."""
         topic_ids, deadline_s = list(self._readable(info.name, permissions)), loop_s() + timeout_s
         if topic_ids and not await self._attach(info.name, topic_ids, deadline_s):
             for topic_id in topic_ids:
                 if not await self._attach(info.name, [topic_id], deadline_s):
-                    self._no_room[info.queue_id, topic_id] = loop_s() + NO_ROOM_S
+                    self._left_out[info.queue_id, topic_id] = loop_s() + LEFT_OUT_S
 
     async def on_created(self, topic: str, permissions: CallerPermissions, timeout_s: float) -> None:
         """Let the queues that include a new topic begin in it, if its creator could take their jobs. Raises nothing."""
@@ -103,7 +103,7 @@ class PriorityTopics:
                         await self._attach(name, [topic_id], deadline_s)
 
     async def _attach(self, name: str, topic_ids: list[bytes], deadline_s: float) -> bool:
-        """Return whether the queue had room for all these topics."""
+        """Return whether the queue had capacity for all these topics."""
         try:
             await self._router.attach(name, topic_ids, deadline_s - loop_s())
         except PenstockError as error:
@@ -145,11 +145,11 @@ class PriorityTopics:
         return None
 
     def _added(self, request: WorkerRequest, included: TopicNames) -> tuple[bytes, ...]:
-        if self._no_room:
+        if self._left_out:
             now_s = loop_s()
-            self._no_room = {key: until_s for key, until_s in self._no_room.items() if until_s > now_s}
+            self._left_out = {key: until_s for key, until_s in self._left_out.items() if until_s > now_s}
         named = set(request.topic_ids)
-        return tuple(one for one in included if one not in named and (request.queue_id, one) not in self._no_room)
+        return tuple(one for one in included if one not in named and (request.queue_id, one) not in self._left_out)
 
     async def _wait(self, request: WorkerRequest, call: _WaitingCall, timeout_s: float) -> WorkerResponse | None:
         """Return None if `on_image` has interrupted the call. Jobs that were on their way are put back."""

@@ -24,7 +24,7 @@ from penstock.node.network.http_server import (
     HttpBodyConnection,
     HttpLimits,
     HttpListener,
-    NoRoomError,
+    NoCapacityError,
     not_valid,
 )
 from penstock.node.network.tls.credentials import ClientListenerTls
@@ -132,7 +132,7 @@ def _refusal(error: Exception) -> _Refusal:
         return _Refusal(RestErrorCode(error.error_status_hint, error.error_status_hint), not_valid(error))
     if isinstance(error, BodyTooLargeError):
         return _Refusal(TOO_LARGE, str(error))
-    if isinstance(error, NoRoomError):
+    if isinstance(error, NoCapacityError):
         return _Refusal(RestErrorCode(503, 503), str(error))
     if isinstance(error, PenstockError):
         http_error = error if isinstance(error, RestError) else rest_error(error)
@@ -234,7 +234,7 @@ class RegistryHttpConnection(HttpBodyConnection):
         await self._finish()
 
     async def _encoded(self, answer: Any, *, may_refuse: bool) -> bytes:
-        """Return the body. With `may_refuse`, wait for memory for it, and raise NoRoomError if there is none."""
+        """Return the body. With `may_refuse`, wait for memory for it, and raise NoCapacityError if there is none."""
 
         async def encode() -> bytes:
             return (answer.text if isinstance(answer, SchemaTextResponse) else json.dumps(answer)).encode()

@@ -32,7 +32,7 @@ class Keeper(asyncio.BufferedProtocol):
     """Keeps what arrives. With `is_hesitant`, it pauses after each piece until the next turn."""
 
     def __init__(self) -> None:
-        self.room, self.data, self.events, self.is_hesitant = bytearray(5_000), bytearray(), [], False
+        self.space, self.data, self.events, self.is_hesitant = bytearray(5_000), bytearray(), [], False
         self.transport: TlsTransport | None = None
 
     def connection_made(self, transport: TlsTransport) -> None:
@@ -41,10 +41,10 @@ class Keeper(asyncio.BufferedProtocol):
 
     def get_buffer(self, _: int) -> memoryview:
         assert not self.transport._is_paused
-        return memoryview(self.room)
+        return memoryview(self.space)
 
     def buffer_updated(self, nbytes: int) -> None:
-        self.data += self.room[:nbytes]
+        self.data += self.space[:nbytes]
         if self.is_hesitant:
             self.transport.pause_reading()
             asyncio.get_running_loop().call_soon(self.transport.resume_reading)

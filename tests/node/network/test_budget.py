@@ -143,7 +143,7 @@ async def test_strangers_that_stay_keep_the_others_waiting_only_for_the_time_of_
 
 
 @pytest.mark.usefixtures("clock")
-async def test_a_crowd_leaves_room_to_other_addresses_and_to_its_own_that_have_begun() -> None:
+async def test_a_crowd_leaves_capacity_to_other_addresses_and_to_its_own_that_have_begun() -> None:
     budget = NodeBudget()
     logins(budget)
     assert [budget.line_up("b"), budget.line_up("a", FIRST_CALL.size, has_begun=True)] == [None, None]

@@ -95,7 +95,7 @@ class Ports:
 @pytest.fixture
 async def ports(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Ports]:
     """No time runs out unless a test says so."""
-    for name in ("HEAD_S", "BODY_S", "SEND_S", "STALL_S", "ROOM_S"):
+    for name in ("HEAD_S", "BODY_S", "SEND_S", "STALL_S", "MEMORY_WAIT_S"):
         monkeypatch.setattr(http_server, name, 1_000.0)
     monkeypatch.setattr(budget, "LOGIN_S", 1_000.0)
     monkeypatch.setattr(http_server, "LOOK_S", 0.0)
@@ -183,7 +183,7 @@ async def test_only_users_take_the_places_of_a_port(ports: Ports) -> None:
     assert ports.gateway.calls == ["DescribeTopic"]
 
 
-async def test_the_ports_share_their_room_and_a_body_waits_for_it(
+async def test_the_ports_share_their_memory_and_a_body_waits_for_it(
     ports: Ports, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http_server, "MAX_HELD_BYTES", MIB)
@@ -197,9 +197,11 @@ async def test_the_ports_share_their_room_and_a_body_waits_for_it(
     assert await status(waiting) == 200
 
 
-async def test_a_response_that_finds_no_room_in_time_is_refused(ports: Ports, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_response_that_finds_no_memory_in_time_is_refused(
+    ports: Ports, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(http_server, "MAX_HELD_BYTES", 2 * MIB)
-    monkeypatch.setattr(http_server, "ROOM_S", 0.0)
+    monkeypatch.setattr(http_server, "MEMORY_WAIT_S", 0.0)
     assert [await status(ports.call("DescribeTopic", is_deaf=True)) for _ in range(3)] == [200, 200, 503]
 
 

@@ -110,8 +110,8 @@ async def test_little_requests_wait_above_the_limit(node: SimpleNamespace) -> No
     assert appended(node) == [0, 1, 0, 0]
 
 
-@pytest.mark.parametrize(("answered_mib", "room_mib"), [(4, 8), (40, 20), (400, 64)])
-def test_there_is_room_for_what_the_node_answers_in_half_a_second(answered_mib: int, room_mib: int) -> None:
+@pytest.mark.parametrize(("answered_mib", "capacity_mib"), [(4, 8), (40, 20), (400, 64)])
+def test_there_is_capacity_for_what_the_node_answers_in_half_a_second(answered_mib: int, capacity_mib: int) -> None:
     now_s = 0.0
     unanswered = InFlightLimit(64 * MIB, lambda: now_s)
     while unanswered.enter(MIB, is_small=False):
@@ -121,7 +121,7 @@ def test_there_is_room_for_what_the_node_answers_in_half_a_second(answered_mib: 
     now_s = 1.0
     while unanswered.enter(MIB, is_small=False):
         pass
-    assert unanswered.used == (room_mib + 1) * MIB, "the last one may exceed it"
+    assert unanswered.used == (capacity_mib + 1) * MIB, "the last one may exceed it"
 
 
 async def test_who_waits_hears_that_the_node_lives_and_leaves_nothing_behind(
@@ -158,7 +158,7 @@ async def test_who_will_wait_long_is_told_at_once_how_long(
     assert node.unanswered.queue_time_s() == 0
 
 
-async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for() -> None:
+async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_capacity_for() -> None:
     unanswered, served = InFlightLimit(1000), []
     ends = [asyncio.Event() for _ in range(6)]
 
@@ -197,7 +197,7 @@ async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> N
     assert unanswered.used == 2 * LEAST_BYTES + MIB
 
 
-async def test_little_requests_take_no_room_from_large_ones(node) -> None:
+async def test_little_requests_take_no_capacity_from_large_ones(node) -> None:
     large, little, *_ = node.clients
     for _ in range(500):
         await admitted(node.unanswered, 60_000)
@@ -255,7 +255,7 @@ async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted
     assert (unanswered.used, unanswered._large_bytes) == (0, 0)
 
 
-async def test_a_stream_whose_client_takes_no_refusals_stops_and_holds_no_room() -> None:
+async def test_a_stream_whose_client_takes_no_refusals_stops_and_holds_no_capacity() -> None:
     unanswered, requests, responses = InFlightLimit(64 * MIB), asyncio.Queue(), asyncio.Queue(1)
     errors: Counter[object] = Counter()
     locator = SimpleNamespace(schemas=None, explain=lambda error, *_: error, counters=SimpleNamespace(errors=errors))

@@ -56,7 +56,7 @@ def test_a_listener_that_also_serves_without_tls_is_open() -> None:
     ]
 
 
-def test_a_registration_has_room_for_all_open_listeners() -> None:
+def test_a_registration_has_capacity_for_all_open_listeners() -> None:
     at = REACHABLE.client_listen
     both = NamedListener({"client": at, "kafka": at}, {})
     named = {str(number) * MAX_LISTENER_NAME: both for number in range(MAX_LISTENERS)}

@@ -12,7 +12,7 @@ from unittest import mock
 
 from penstock.client import Consumer
 from penstock.node.coordinators.group import coordinator, eviction
-from penstock.node.requests import group_room
+from penstock.node.requests import group_eviction
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import apply_groups
@@ -214,7 +214,7 @@ def failure_of(seed):
         stack.enter_context(mock.patch.object(eviction, "CHECK_MS", CHECK_MS))
         stack.enter_context(mock.patch.object(coordinator, "EXPIRY_MAX_MS", CHECK_MS))
         if NEAR[seed % len(NEAR)] == "":
-            for module in eviction, group_room, apply_groups:
+            for module in eviction, group_eviction, apply_groups:
                 stack.enter_context(mock.patch.object(module, "MAX_GROUPS", LIMIT))
         world = ScriptedWorld(lambda script: Course(script, seed).run())
         world.options = replace(world.options, offsets_partitions=1 + seed // len(NEAR) % 4)

@@ -181,7 +181,7 @@ async def test_large_produce_requests_wait_for_their_turn_in_a_busy_node_and_lit
 
 
 @pytest.mark.parametrize("has_turn", [False, True])
-async def test_a_client_that_leaves_while_it_waits_for_its_turn_keeps_no_room(server, has_turn):
+async def test_a_client_that_leaves_while_it_waits_for_its_turn_keeps_no_capacity(server, has_turn):
     services = server.shared.services
     services.config.limits = NodeLimits()
     services.in_flight.add(LEAST_BYTES + 1)
@@ -417,7 +417,7 @@ async def test_in_a_full_node_requests_arrive_one_after_the_other(crowd):
     await crowd.has_begun("abcd")
 
 
-async def test_all_read_on_when_the_node_has_room_again(crowd, monkeypatch):
+async def test_all_read_on_when_the_node_has_capacity_again(crowd, monkeypatch):
     monkeypatch.setattr(crowd.server.shared.memory, "limit", 3 * FIRST_PIECE_BYTES)
     crowd.server.gates[crowd.server.begun[0]].set_result(0)
     await spin_until(lambda: crowd.reading() == "abcd")

@@ -5,10 +5,10 @@ import random
 import pytest
 
 from penstock.node.kafka.server.frames import (
+    BUFFER_BYTES,
     FIRST_PIECE_BYTES,
     MAX_FRAME_BYTES,
     MAX_OTHER_BYTES,
-    ROOM_BYTES,
     FrameReader,
     GrpcPrefaceError,
     client_id_of,
@@ -29,9 +29,9 @@ def receive(frames: FrameReader, data: bytes, piece: int) -> list[bytes]:
     """Hand over the data in pieces, as a socket would, and return the requests in it."""
     found = []
     while data:
-        room = frames.room()
-        count = min(piece, len(room), len(data))
-        room[:count] = data[:count]
+        space = frames.free_space()
+        count = min(piece, len(space), len(data))
+        space[:count] = data[:count]
         data = data[count:]
         frames.received(count)
         while (frame := frames.following()) is not None:
@@ -41,23 +41,23 @@ def receive(frames: FrameReader, data: bytes, piece: int) -> list[bytes]:
 
 @pytest.fixture
 def frames() -> FrameReader:
-    return FrameReader(memoryview(bytearray(ROOM_BYTES)))
+    return FrameReader(memoryview(bytearray(BUFFER_BYTES)))
 
 
 @pytest.mark.parametrize("piece", [1, 3, 4, 7, 1000, 10**6])
 def test_requests_come_out_as_they_went_in(frames, piece):
-    sizes = (8, 9, 100, 8, 5000) + ((ROOM_BYTES, 3 * ROOM_BYTES + 1, 8) if piece >= 1000 else ())
+    sizes = (8, 9, 100, 8, 5000) + ((BUFFER_BYTES, 3 * BUFFER_BYTES + 1, 8) if piece >= 1000 else ())
     requests = [request(0, size) for size in sizes]
     assert receive(frames, b"".join(requests), piece) == [found[4:] for found in requests]
 
 
-def test_there_is_room_for_more_when_all_that_was_read_is_part_of_one_request(frames):
-    large = request(0, 5 * ROOM_BYTES)
-    frames.room()[:] = large[:ROOM_BYTES]
-    frames.received(ROOM_BYTES)
+def test_there_is_space_for_more_when_all_that_was_read_is_part_of_one_request(frames):
+    large = request(0, 5 * BUFFER_BYTES)
+    frames.free_space()[:] = large[:BUFFER_BYTES]
+    frames.received(BUFFER_BYTES)
     assert frames.following() is None
-    assert len(frames.room()) > 0
-    assert receive(frames, large[ROOM_BYTES:], 10**6) == [large[4:]]
+    assert len(frames.free_space()) > 0
+    assert receive(frames, large[BUFFER_BYTES:], 10**6) == [large[4:]]
 
 
 def test_a_size_that_no_request_has_is_refused_before_memory_is_taken(frames):
@@ -76,17 +76,17 @@ def test_only_produce_may_be_large(frames):
     with pytest.raises(KafkaDecodeError, match="API 3"):
         receive(frames, request(3, MAX_OTHER_BYTES + 1), 10**6)
     large = request(0, MAX_OTHER_BYTES + 1)
-    assert receive(FrameReader(memoryview(bytearray(ROOM_BYTES))), large, 10**6) == [large[4:]]
+    assert receive(FrameReader(memoryview(bytearray(BUFFER_BYTES))), large, 10**6) == [large[4:]]
 
 
 def test_a_request_without_lists_is_small(frames):
     with pytest.raises(KafkaDecodeError, match="API 12"):
-        receive(frames, request(12, ROOM_BYTES + 1)[:6], 6)
+        receive(frames, request(12, BUFFER_BYTES + 1)[:6], 6)
 
 
 def test_a_request_that_is_put_back_comes_before_all_that_arrives_later(frames):
     sent = [request(0, size) for size in (50, 60, 70)]
-    frames.room()[:118] = sent[0] + sent[1]
+    frames.free_space()[:118] = sent[0] + sent[1]
     frames.received(118)
     frames.put_back(frames.following())
     assert (frames.keep(), frames.is_behind) == (114, True)
@@ -104,22 +104,22 @@ def test_a_grpc_connection_is_recognized_with_all_that_it_sent(frames, piece):
 
 def test_what_is_kept_outlives_the_shared_memory(frames):
     first, second = request(0, 50), request(0, 60)
-    frames.room()[:118] = first + second
+    frames.free_space()[:118] = first + second
     frames.received(118)
     assert bytes(frames.following()) == first[4:]
     frames.keep()
-    frames.room()[:118] = bytes(118)
+    frames.free_space()[:118] = bytes(118)
     assert frames.held_bytes == 64
     assert bytes(frames.following()) == second[4:]
 
 
 def test_a_request_that_must_wait_is_copied_only_out_of_shared_memory(frames):
     data = request(0, 100) + request(0, 40)
-    frames.room()[: len(data) - 1] = data[:-1]
+    frames.free_space()[: len(data) - 1] = data[:-1]
     frames.received(len(data) - 1)
     first = frames.lasting(frames.following())
     assert frames.following() is None
-    frames.room()[:1] = data[-1:]
+    frames.free_space()[:1] = data[-1:]
     frames.received(1)
     second = frames.following()
     assert frames.lasting(second) is second

@@ -109,7 +109,7 @@ async def test_a_login_lifts_the_limits_also_for_what_was_sent_behind_it(guarded
         assert guarded.shared.memory.used > len(large("a"))
 
 
-async def test_a_request_waits_unparsed_for_a_turn_with_room_and_outlasts_its_connection(server, monkeypatch):
+async def test_a_request_waits_unparsed_for_a_turn_with_capacity_and_outlasts_its_connection(server, monkeypatch):
     turn = server.shared.budget.turn
     monkeypatch.setattr(turn, "renew_soon", lambda: None)
     turn.left_us, begun = 0, []
@@ -226,7 +226,7 @@ async def test_a_fetch_that_waits_takes_no_memory_of_producers_and_keeps_its_con
         await spin_until(lambda: not empty.shared.limits.polls.used)
 
 
-async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests(empty, monkeypatch):
+async def test_a_fetch_without_capacity_to_wait_is_answered_and_its_connection_rests(empty, monkeypatch):
     monkeypatch.setattr(connection, "LARGE_POLLS_BYTES", 0)
     monkeypatch.setattr(fetch, "REST_S", 600.0)
     monkeypatch.setattr(fetch, "MAX_REST_S", 600.0)

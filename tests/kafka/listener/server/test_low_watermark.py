@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from penstock.node.kafka.server.frames import ROOM_BYTES, FrameReader
+from penstock.node.kafka.server.frames import BUFFER_BYTES, FrameReader
 from penstock.node.kafka.server.reading import PIECE_BYTES, ReceiveLowWatermark
 from tests.certificates import Authority
 
@@ -21,7 +21,7 @@ class Receiver(asyncio.BufferedProtocol):
     """The part of a connection that receives."""
 
     def __init__(self) -> None:
-        self.frames = FrameReader(memoryview(bytearray(ROOM_BYTES)))
+        self.frames = FrameReader(memoryview(bytearray(BUFFER_BYTES)))
         self.missing: asyncio.Queue[int] = asyncio.Queue()
 
     def connection_made(self, transport) -> None:
@@ -29,7 +29,7 @@ class Receiver(asyncio.BufferedProtocol):
         self.gathering = ReceiveLowWatermark(transport)
 
     def get_buffer(self, _: int) -> memoryview:
-        return self.frames.room()
+        return self.frames.free_space()
 
     def buffer_updated(self, count: int) -> None:
         self.frames.received(count)
@@ -81,7 +81,7 @@ async def test_what_cannot_be_decrypted_yet_is_not_awaited_again(tmp_path: Path)
             break
         except ssl.SSLWantReadError:
             writer.write(leaving.read())
-            arrived.write(await reader.read(ROOM_BYTES))
+            arrived.write(await reader.read(BUFFER_BYTES))
     head, last = REQUEST[:-16_000], REQUEST[-16_000:]
     while head:
         head = head[client.write(head) :]

@@ -61,7 +61,7 @@ async def test_only_some_failures_wait_for_their_answer(services: Any, monkeypat
     outcomes = await asyncio.gather(*(Client(services).fail() for _ in range(4)), return_exceptions=True)
     assert outcomes[:2] == [58, 58]
     assert all(isinstance(outcome, DisconnectError) for outcome in outcomes[2:])
-    assert await Client(services).fail() == 58  # there is room again
+    assert await Client(services).fail() == 58  # there is capacity again
 
 
 async def test_a_login_lasts_by_the_own_clock_although_a_neighbours_is_ahead(services: Any) -> None:

@@ -224,7 +224,7 @@ async def test_a_handler_that_waits_for_something_else_does_not_keep_others_out(
         assert not sitting.done()
 
 
-async def test_streams_share_the_room_for_sending_ahead() -> None:
+async def test_streams_share_the_capacity_for_sending_ahead() -> None:
     memory, calls = CallMemory(64 * MIB, 0), [object() for _ in range(200)]
     granted = [memory.grant_ahead(one, 4 * MIB) for one in calls]
     assert (granted[0], granted[-1]) == (4 * MIB, FIRST_WINDOW_BYTES)
@@ -257,7 +257,7 @@ async def test_a_response_counts_until_its_cancelled_handler_has_ended() -> None
         assert (open_streams(served), memory.responses.used) == ([], budgeted_call.RESPONSE_COPIES * MIB)
 
 
-async def test_an_ended_call_drops_its_response_also_if_the_connection_has_no_room_for_the_reset() -> None:
+async def test_an_ended_call_drops_its_response_also_if_the_connection_has_no_capacity_for_the_reset() -> None:
     memory = CallMemory(MIB, 5 * MIB)
     async with serving(memory) as served, raw_client(served.address) as client:
         client.writer.write(call(1, "Zeros", message(b"%d" % MIB)))
@@ -357,7 +357,7 @@ async def test_a_connection_that_ends_while_it_waits_for_a_turn_is_freed(monkeyp
         turn._renew()
 
 
-async def test_a_user_with_all_connections_leaves_room_for_another() -> None:
+async def test_a_user_with_all_connections_leaves_capacity_for_another() -> None:
     async with serving(CallMemory(MIB, 0), is_known=False) as served, contextlib.AsyncExitStack() as clients:
         served.server.limits = served.server.limits._replace(connections=4)
 

@@ -105,7 +105,7 @@ async def test_the_first_call_finds_the_settings_which_are_acknowledged_once(por
     assert (port.budget.quiet_count, connection.account.is_authenticated) == (0, False)
 
 
-async def test_a_first_call_waits_unread_for_room(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_first_call_waits_unread_for_capacity(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     client = await port.connect()
     assert await client.round_trip()
     with monkeypatch.context() as patch:
@@ -118,7 +118,7 @@ async def test_a_first_call_waits_unread_for_room(port: Port, monkeypatch: pytes
     assert (await client.next(ends.DATA)).payload == message(b"30000")
 
 
-async def test_one_that_must_make_room_is_told_that_no_call_has_begun(port: Port) -> None:
+async def test_one_that_must_give_way_is_told_that_no_call_has_begun(port: Port) -> None:
     oldest, *others = [await port.connect() for _ in range(4)]
     assert (await oldest.next(ends.GOAWAY)).payload == bytes(8)
     assert [await one.round_trip() for one in (oldest, *others)] == [False, True, True, True]

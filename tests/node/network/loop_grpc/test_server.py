@@ -174,13 +174,13 @@ async def test_a_connection_that_another_port_has_begun_to_read_is_taken_over_fo
         """Reads into a buffer of its own, as Kafka's port does."""
 
         def connection_made(self, transport: Any) -> None:
-            self.transport, self.room = transport, bytearray(1_000)
+            self.transport, self.space = transport, bytearray(1_000)
 
         def get_buffer(self, sizehint: int) -> bytearray:
-            return self.room
+            return self.space
 
         def buffer_updated(self, nbytes: int) -> None:
-            served.server.take_transport(self.transport, bytes(self.room[:nbytes]))
+            served.server.take_transport(self.transport, bytes(self.space[:nbytes]))
 
     other = await asyncio.get_running_loop().create_server(First, "127.0.0.1", 0)
     with contextlib.closing(other):

@@ -1,4 +1,4 @@
-"""Gets room for the new groups that a limit has refused at this node's coordinators (ADR 21). Loop thread only.
+"""Has idle groups evicted for new ones that a limit has refused at this node's coordinators (ADR 21). Loop thread only.
 
 Only a group's own coordinator knows whether it may go. So this asks all coordinators' nodes for their idlest groups,
 and then has as few removed as the new groups need. A node that does not answer keeps its groups.
@@ -26,14 +26,14 @@ METHOD = "GroupRoom"
 FIND_S, REMOVE_S = 2.0, 10.0
 """How long a node may take to name its groups, and to remove some."""
 VAIN_MS = 2_000
-"""The pause after a search that has found no room for a prefix. Refused members ask again for as long as they run."""
+"""The pause after a search in vain for idle groups of a prefix. Refused members ask again for as long as they run."""
 REPORTED_MS = 10 * 60_000
 """For so long after such a search for the cluster's limit, health says that the limit stops programs."""
 
 
 @dataclass(slots=True)
-class GroupRoomRequester:
-    """The asking side (`want`) and the answering side (`answer`) of requests for room."""
+class GroupEvictionRequester:
+    """The asking side (`want`) and the answering side (`answer`) of requests for evictions."""
 
     node_id: int
     view: MetadataCache
@@ -60,7 +60,7 @@ class GroupRoomRequester:
             self.spawn(self._round())
 
     def conditions(self) -> Iterator[HealthCondition]:
-        """Yield a problem if no idle group could make room lately. The metadata alone does not show that."""
+        """Yield a problem if no idle group could be evicted lately. The metadata alone does not show that."""
         count = Count(CountLimit.GROUPS, len(self.view.image.groups), MAX_GROUPS)
         if monotonic_ms() < self._reported_ms and count.reaches(100):
             yield from of_count(count, "")
@@ -79,12 +79,12 @@ class GroupRoomRequester:
         try:
             for prefix in shortages(self.view.image, refused):
                 if prefix not in self._paused_ms:
-                    await self._make_room(prefix, partial(shortage_of, prefix))
+                    await self._evict(prefix, partial(shortage_of, prefix))
         finally:
             self._is_busy = False
 
-    async def _make_room(self, prefix: str, shortage: Callable[[], Shortage | None]) -> None:
-        """Remove groups for one prefix. `shortage` is asked again after the search, as others may have made room."""
+    async def _evict(self, prefix: str, shortage: Callable[[], Shortage | None]) -> None:
+        """Remove groups for one prefix. `shortage` is asked again after the search, as others may have evicted some."""
         if (before := shortage()) is None:
             return
         nodes, search = self._coordinating_nodes(), GroupRoomRequest(prefix=prefix, count=before.for_all)
@@ -102,7 +102,7 @@ class GroupRoomRequester:
         answers = await asyncio.gather(
             *(self._ask(node, GroupRoomRequest(prefix=prefix, remove=own), REMOVE_S) for node, own in removals.items())
         )
-        with contextlib.suppress(PenstockError):  # else the next round would make the same room again
+        with contextlib.suppress(PenstockError):  # else the next round would evict as many again
             await self.view.wait_for(max(answer.metadata_version for answer in answers), REMOVE_S)
 
     def _coordinating_nodes(self) -> Collection[int]:
