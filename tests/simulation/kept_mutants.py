@@ -18,8 +18,24 @@ from penstock.storage import conversion, directory
 from penstock.storage.state_transaction import StateStoreTransaction
 from tests.mutation import Change, Edit, Mutant
 from tests.simulation import kept_scripts
+from tests.simulation.cluster import world
+from tests.simulation.cluster.clocks import ProcessTime
+from tests.simulation.cluster.group import Group
+from tests.simulation.cluster.invariants import MarksNeverGoBack
+from tests.simulation.cluster.machine import SimBroker
+from tests.simulation.cluster.producing import ProducingClient
+from tests.simulation.consensus.invariants.progress import ChunksOnRequest
+from tests.simulation.damage.world import DamageWorld
+from tests.simulation.disasters import commands
+from tests.simulation.members.world import World as MemberWorld
+from tests.simulation.mirror.copies import Copy
 from tests.simulation.runner.found import REGRESSIONS, read
 from tests.simulation.runner.replay import short
+from tests.simulation.store.expected import Expected
+from tests.simulation.store.world import World as StoreWorld
+from tests.simulation.tiering import leftovers
+from tests.simulation.tiering.lasting import TierOracle
+from tests.simulation.transactions.world import World as TransactionWorld
 
 
 def _put_back(name: str, *changes: Change) -> Mutant:
@@ -35,6 +51,10 @@ def _put_back(name: str, *changes: Change) -> Mutant:
 
 def _has_work_but_for_calls(queue: Queue) -> bool:
     return bool(queue.context.to_sweep or queue.context.unsent) and _has_work(queue)
+
+
+async def _no_wait(_broker: SimBroker) -> None:
+    pass
 
 
 _has_work = vars(Queue)["has_work"].fget
@@ -88,5 +108,30 @@ OF_PLANS = [
         "static-member-ends-in-its-join", Edit(KafkaGroupMembers, "join", "not self._is_in_group(member)", "True")
     ),
     _put_back("two-needed-nodes-flap", (flapping_log, "RELAPSES", 1_000_000)),
+    # ---- mistakes of the worlds themselves
+    _put_back("a-backlog-is-no-circle", (world, "EVENTS_PER_RECORD", 0)),
+    _put_back("a-backlog-with-a-commit-for-each-record", (ProducingClient, "_has_full_backlog", lambda *_: False)),
+    _put_back("a-late-answer-to-a-start", Edit(TransactionWorld, "_begun", " if one.identity < program.identity", "")),
+    _put_back("a-single-node-starts-with-a-clock-ahead", (ProcessTime, "start_alone", lambda *_: None)),
+    _put_back("a-slow-answer-shows-a-former-commit", Edit(Group, "shown", " and not is_slow", "")),
+    _put_back("a-uuid-before-any-registration", (SimBroker, "_until_all_have_registered", _no_wait)),
+    _put_back("an-outage-soon-after-slow-threads", (world.World, "_postpone_outage", lambda _: None)),
+    _put_back("crash-during-expiry", Edit(Expected, "acknowledged", "if not is_expiring:", "if True:")),
+    _put_back("dropped-by-a-commit-that-failed", (MarksNeverGoBack, "on_failed_commit", lambda *_: None)),
+    _put_back("force-outwaited-by-pauses", (commands, "FORCE_PATIENCE_MS", 3_000)),
+    _put_back("many-repairs-are-no-circle", Edit(DamageWorld, "_on_commit", "if not error:", "if False:")),
+    _put_back(
+        "members-static-one-in-its-lost-callback",
+        Edit(MemberWorld, "_problem", "process.is_excused and process.program.is_in_callback", "False"),
+    ),
+    _put_back("mirror-compacted-key-whose-successor-is-cut", (Copy, "lost_key", lambda *_: None)),
+    _put_back("mirror-tombstone-compacted-beyond-the-copy", (Copy, "key_deleted_beyond", lambda *_: None)),
+    _put_back("pointer-dropped-before-the-log-follows", (leftovers, "_start_of", lambda _, truth: truth.start)),
+    _put_back("records-that-expire-before-each-backup", (TierOracle, "_tells_of_expiry", lambda *_: False)),
+    _put_back("segment-of-a-dropped-log", Edit(StoreWorld, "_judge_damage", " and not is_harmless", "")),
+    _put_back(
+        "snapshot-question-and-part-in-one-round",
+        Edit(ChunksOnRequest, "on_send", "self._sent[key] =", "self._answered.discard(key); self._sent[key] ="),
+    ),
 ]
 MUTANTS = OF_SCRIPTS + OF_PLANS

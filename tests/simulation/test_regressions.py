@@ -13,9 +13,7 @@ pytestmark = pytest.mark.long
 
 FILES = sorted(REGRESSIONS.glob("*.json"))
 SLOW = (
-    "a-damaged-log-that-has-moved-away",
     "an-outage-soon-after-slow-threads",
-    "pruning-writes-a-pinned-backup-back",
     "records-that-expire-before-each-backup",
     "two-needed-nodes-flap",
 )
@@ -47,3 +45,4 @@ def test_a_regression_says_what_it_is(path: Path) -> None:
     assert found.name == path.stem
     assert found.world in NAMED
     assert found.shows, "say in `shows` what it showed"
+    assert path.stem in {mutant.name for mutant in OF_PLANS}, "put its bug back in kept_mutants.py"

@@ -5,17 +5,7 @@ from typing import Any
 
 FIRST_SEED = 100_000
 """The worlds below stay as they are, because mutants are looked for in them."""
-KEPT_WITHOUT = frozenset(
-    {
-        9500097,
-        179825404600005,
-        179822657600071,
-        798250132111,
-        9100149,
-        8711975200087,
-        19835693000117,
-    }
-)
+KEPT_WITHOUT = frozenset({9100149, 179825404600005})
 """The seeds of regressions that were found without racks, and would not show the same with them."""
 
 

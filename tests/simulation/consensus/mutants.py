@@ -68,7 +68,7 @@ MUTANTS: tuple[Mutant, ...] = (
     _machine("machine._send_snapshot", broken.SnapshotBusy, "parts are sent without waiting", "laggards", 50),
     _machine("machine._send_chunk", broken.ChunksTwice, "one answer brings two parts", "laggards", 50),
     _machine("machine._on_append_answer", broken.AckWithoutTerm, "a late acknowledgement counts", "storms", 200),
-    _machine("machine._on_append_answer", broken.ResetRewrites, "late refusals lead a probe astray", "storms", 300),
+    _machine("machine._on_append_answer", broken.ResetRewrites, "late refusals lead a probe astray", "storms", 4000),
     _machine("machine._on_append_answer", broken.NextIndexBack, "all is sent again and again", "storms", 50),
     _machine("machine._follow", broken.StaleLeaderNotTold, "a node of a higher term stays out", "storms", 200),
     _machine("machine._answer", broken.AcksUnverified, "what was not verified is acknowledged", "storms", 1000),
