@@ -82,19 +82,19 @@ class QuietPort(NamedTuple):
     settings: bytes
     """The frames with which each session of the server begins."""
     patience_s: float
-    """The longest wait for the client's greeting, and for room for its first call."""
+    """The longest wait for the client's greeting, and for memory for its first call."""
     call_bytes: int
     """The memory that a connection needs until its first call has shown credentials."""
 
 
 Begin = Callable[[asyncio.Transport, QuietFrames, bool], None]
-"""Gives a transport that does not read to a connection with a session. The flag says whether room was granted."""
+"""Gives a transport that does not read to a connection with a session. The flag says whether memory was promised."""
 
 
 class QuietConnection(asyncio.BufferedProtocol):
-    """A connection that has made no call. With its first one, it waits unread until the budget has room for a login."""
+    """A connection that has made no call. With its first one, it waits unread until there is memory for a login."""
 
-    __slots__ = ("_account", "_begin", "_frames", "_port", "_read", "_room", "_timer", "_transport")
+    __slots__ = ("_account", "_begin", "_frames", "_port", "_promise", "_read", "_timer", "_transport")
 
     def __init__(self, port: QuietPort, begin: Begin) -> None:
         self._port, self._begin = port, begin
@@ -103,7 +103,7 @@ class QuietConnection(asyncio.BufferedProtocol):
         self._account: ConnectionAccount
         self._read: bytearray | None = None  # the buffer of the read that is under way
         self._timer: asyncio.TimerHandle | None = None
-        self._room: asyncio.Future[None] | None = None
+        self._promise: asyncio.Future[None] | None = None
         """Set from the first call on. Done when the connection may go on."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -147,34 +147,34 @@ class QuietConnection(asyncio.BufferedProtocol):
 
     def _read_on(self) -> None:
         self._account.spend(FRAME_US)  # for the read that follows, or all that wait would read in the same turn
-        if self._room is None and self in self._port.connections and not self._transport.is_closing():
+        if self._promise is None and self in self._port.connections and not self._transport.is_closing():
             self._transport.resume_reading()
 
     def _check_tls(self) -> None:
         tls = cast("TlsTransport", self._transport)
         if not tls.is_small:
-            self._hand_over(has_room=False)
+            self._hand_over(has_promise=False)
         elif len(tls.unfinished) >= MAX_GREETING_BYTES:  # only a call needs such a record
             self._line_up()
 
     def _line_up(self) -> None:
-        if self._room is not None or self._transport.is_closing():
+        if self._promise is not None or self._transport.is_closing():
             return
         self._transport.pause_reading()
-        self._room = self._port.budget.line_up(self._account.host, self._port.call_bytes, has_begun=True)
-        if self._room is None:
-            self._hand_over(has_room=True)
+        self._promise = self._port.budget.line_up(self._account.host, self._port.call_bytes, has_begun=True)
+        if self._promise is None:
+            self._hand_over(has_promise=True)
             return
-        self._room.add_done_callback(lambda _: self._hand_over(has_room=True))
+        self._promise.add_done_callback(lambda _: self._hand_over(has_promise=True))
         self._stop_timer()
         self._timer = asyncio.get_running_loop().call_later(self._port.patience_s, self.end)
 
-    def _hand_over(self, *, has_room: bool) -> None:
+    def _hand_over(self, *, has_promise: bool) -> None:
         if self in self._port.connections and not self._transport.is_closing():
             self._leave()
             self._transport.pause_reading()
             self._transport.set_write_buffer_limits()
-            self._begin(self._transport, self._frames, has_room)
+            self._begin(self._transport, self._frames, has_promise)
 
     def pause_writing(self) -> None:
         """Disconnect a client that does not read, or answers for it would pile up."""
@@ -195,8 +195,8 @@ class QuietConnection(asyncio.BufferedProtocol):
         self._port.connections.discard(self)
         self._account.close()
         self._stop_timer()
-        if self._room is not None:
-            self._room.cancel()
+        if self._promise is not None:
+            self._promise.cancel()
         if isinstance(self._transport, TlsTransport):
             self._transport.on_read = None
 

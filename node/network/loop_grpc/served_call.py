@@ -185,7 +185,7 @@ class ServedCall(MessageStream[ServerSession]):
         return grpc.aio.EOF
 
     async def write(self, response: Any) -> None:
-        """Send a response, and wait while the client has no room for it. Raises grpc.aio.InternalError."""
+        """Send a response, and wait while the client cannot take it. Raises grpc.aio.InternalError."""
         message = self._serialized(response)
         if not self._has_responded:
             self._respond(RESPONSE)
@@ -252,7 +252,7 @@ class ServedCall(MessageStream[ServerSession]):
             self._connection.session.respond(self._number, block, False)  # noqa: FBT003  compiled: no keywords
 
     def _finish(self, code: grpc.StatusCode, details: str, response: bytes | None = None) -> None:
-        """Send the status after all that was written. The stream stays until the client has made room for that."""
+        """Send the status after all that was written. The stream stays until the client has taken all that."""
         connection = self._connection
         if connection is None or self._has_ended:
             return

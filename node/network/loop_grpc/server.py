@@ -206,9 +206,9 @@ class LoopServer(grpc.aio.Server):
         return QuietPort(self.shared.budget, self.quiet, settings, patience_s, FIRST_CALL.size)
 
     def _take_first_call(
-        self, is_secure: bool, transport: asyncio.Transport, frames: QuietFrames, has_room: bool
+        self, is_secure: bool, transport: asyncio.Transport, frames: QuietFrames, has_promise: bool
     ) -> None:
-        connection = _ServerConnection(self, is_secure=is_secure, promise=FIRST_CALL if has_room else NO_PROMISE)
+        connection = _ServerConnection(self, is_secure=is_secure, promise=FIRST_CALL if has_promise else NO_PROMISE)
         connection.session.output()  # drops the settings, which the client has already
         connection.take_over(transport, frames.rest, frames.greeting)
 
@@ -285,7 +285,7 @@ def _call_if_alive(method: WeakMethod[Callable[[], None]]) -> None:
 
 
 class _ServerConnection(Http2Connection[ServerSession]):
-    """The connection of one client. It takes its frames in portions, as long as the loop's turn has room."""
+    """The connection of one client. It takes its frames in portions, as long as the loop's turn has capacity."""
 
     __slots__ = (
         "_arrived_bytes",

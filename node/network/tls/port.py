@@ -92,8 +92,8 @@ class ConnectionAcceptor:
         """Bind the port. Clients can connect, but are served from `start` on. Raises OSError.
 
         `serve` gets a connection from which nothing was read, and returns once its handshake is done and its protocol
-        runs. The connection has then *begun*. `serve` may raise OSError. Connections wait until `budget` has room for
-        their logins.
+        runs. The connection has then *begun*. `serve` may raise OSError. Connections wait until `budget` has capacity
+        for their logins.
         """
         self._serve, self._budget = serve, budget
         self._sockets = listening_sockets(endpoint)
@@ -101,7 +101,7 @@ class ConnectionAcceptor:
         self._beginning: set[asyncio.Task[None]] = set()
         self._silent: dict[asyncio.Task[None], float] = {}  # those without a first message, and when each began
         self._unstarted: set[socket.socket] = set()  # a task that is cancelled before its start closes nothing
-        self._has_room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._complaints = RateLimitedLogger(_log)
         self._in_line = 0  # how many wait for memory in the budget
         self._begun = 0  # how many have begun in this turn of the loop
@@ -124,7 +124,7 @@ class ConnectionAcceptor:
             port.close()
 
     async def _accept(self, port: socket.socket) -> None:
-        """Accept as many connections at once as there is room for: the system's backlog serves the oldest first."""
+        """Accept as many connections at once as there is capacity for: the system's backlog serves the oldest first."""
         loop = asyncio.get_running_loop()
         while True:
             try:
@@ -134,7 +134,7 @@ class ConnectionAcceptor:
                 await asyncio.sleep(ACCEPT_AGAIN_S)
                 continue
             try:
-                await self._make_room()
+                await self._evict_if_full()
             except asyncio.CancelledError:
                 connection.close()
                 raise
@@ -144,22 +144,22 @@ class ConnectionAcceptor:
             self._unstarted.add(connection)
             task.add_done_callback(self._end)
 
-    async def _make_room(self) -> None:
+    async def _evict_if_full(self) -> None:
         """Wait until another connection may begin. Only one that has sent no first message is closed for it."""
         while len(self._beginning) >= MAX_BEGINNING + min(self._in_line, MAX_IN_LINE):
             oldest, left_s = next(iter(self._silent), None), LEAST_OPENING_S
             if oldest is not None and (left_s := left_s + self._silent[oldest] - loop_s()) <= 0:
                 oldest.cancel()
-            self._has_room.clear()
+            self._has_capacity.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s if left_s > 0 else None):
-                    await self._has_room.wait()
+                    await self._has_capacity.wait()
 
     def _end(self, task: asyncio.Task[None]) -> None:
         """Forget a connection that has begun, or never will."""
         self._beginning.remove(task)
         self._silent.pop(task, None)
-        self._has_room.set()
+        self._has_capacity.set()
 
     async def _begin(self, connection: socket.socket, host: str) -> None:
         self._unstarted.discard(connection)
@@ -172,7 +172,7 @@ class ConnectionAcceptor:
                 if opening is not None:
                     await self._wait_for_turn(connection)
                     if opening is DetectedProtocol.PLAIN or not peer_has_closed(connection):
-                        await self._wait_for_room(host)
+                        await self._wait_for_capacity(host)
                     if opening is not DetectedProtocol.PLAIN and peer_has_closed(connection):
                         raise ConnectionAbortedError("it has not waited for the handshake")
                     await self._serve(connection, opening)
@@ -195,11 +195,11 @@ class ConnectionAcceptor:
         finally:
             self._waiting.pop(task, None)
 
-    async def _wait_for_room(self, host: str) -> None:
+    async def _wait_for_capacity(self, host: str) -> None:
         admission = None if self._budget is None else self._budget.line_up(host)
         if admission is not None:
             self._in_line += 1
-            self._has_room.set()
+            self._has_capacity.set()
             try:
                 await admission
             finally:

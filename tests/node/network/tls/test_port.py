@@ -135,7 +135,7 @@ async def test_a_replaced_certificate_counts_for_new_connections_and_breaks_none
             writer.close()
 
 
-async def test_clients_whose_first_message_is_on_its_way_need_not_make_room(
+async def test_clients_whose_first_message_is_on_its_way_are_not_evicted(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(port, "MAX_BEGINNING", 3)
@@ -155,7 +155,7 @@ async def test_silent_clients_are_limited_in_number(served: Served, monkeypatch:
     async with served.running(), asyncio.timeout(60):
         silent = [await asyncio.open_connection(HERE, served.port) for _ in range(3)]
         assert await served.ask(served.authority.context()) == "None hello"
-        assert await silent[0][0].read() == b""  # the oldest made room
+        assert await silent[0][0].read() == b""  # the oldest was evicted
         for _, writer in silent:
             writer.close()
 
@@ -194,7 +194,7 @@ async def test_connections_that_wait_for_the_budget_keep_no_other_out_of_its_lin
             writer.close()
 
 
-async def test_a_slow_handshake_need_not_make_room(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_handshake_is_not_evicted(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(port, "MAX_BEGINNING", 2)
     monkeypatch.setattr(port, "HANDSHAKE_S", 1_000.0)
     async with served.running(), asyncio.timeout(60):
