@@ -7,16 +7,17 @@ give equal files.
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.ticker import LogLocator, NullLocator
 
 from benchmarks.plan import can
 from benchmarks.registry import CEILING, PRODUCT
 from benchmarks.summary import LATENCY_KINDS, Spread, Summary
 from penstock.cli.bench.histogram import LatencyHistogram
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 COLOURS = {
     PRODUCT: "#0072B2",
@@ -59,8 +60,6 @@ Get = Callable[[str, str], Spread | None]
 
 def draw(summary: Summary, folder: Path, kinds: Sequence[str] = ("svg", "png")) -> list[Path]:
     """Write all plots for which there are results. Return their files in order."""
-    import matplotlib as mpl  # noqa: PLC0415  slow
-
     mpl.use("Agg")
     folder.mkdir(parents=True, exist_ok=True)
     files = []
@@ -76,8 +75,6 @@ def draw(summary: Summary, folder: Path, kinds: Sequence[str] = ("svg", "png")) 
 
 
 def _figure(width: float, height: float) -> Figure:
-    from matplotlib.figure import Figure  # noqa: PLC0415  slow
-
     return Figure(figsize=(width, height), layout="constrained")
 
 
@@ -139,8 +136,6 @@ def _ratio(summary: Summary) -> Figure | None:
 
 def _logarithmic(axes: Axes) -> None:
     """Make the y axis logarithmic, with plain numbers at 1, 2, 5, 10, ..."""
-    from matplotlib.ticker import LogLocator  # noqa: PLC0415  slow
-
     axes.set_yscale("log")
     axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
     axes.yaxis.set_major_formatter("{x:g}")
@@ -191,8 +186,6 @@ def _legend(figure: Figure) -> None:
 
 def _latency(summary: Summary) -> Figure | None:
     """Plot latency percentiles of the workloads with a fixed rate, over all rounds together."""
-    from matplotlib.ticker import NullLocator  # noqa: PLC0415  slow
-
     named = {w.name: w for w in summary.workloads(*LATENCY_KINDS)}
     names = [name for name in CURVES if name in named]
     if not names:

@@ -4,6 +4,7 @@ import sys
 from importlib.util import find_spec
 
 from penstock._extras import install_command
+lazy from penstock.chaos import cli
 
 NEEDED = ("jinja2", "matplotlib", "requests", "toxiproxy")
 
@@ -16,8 +17,6 @@ def main() -> None:
             f"penstock-chaos: the chaos suite's dependencies are not installed ({', '.join(missing)}):"
             f" {install_command('node,chaos')}"
         )
-    from penstock.chaos import cli  # noqa: PLC0415  it needs the dependencies checked above
-
     cli.main()
 
 

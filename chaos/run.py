@@ -59,6 +59,7 @@ from penstock.chaos.workload import FinalReadError, Workload, WorkloadError, Wor
 from penstock.chaos.workload.process import Common
 from penstock.client import Admin, PenstockError
 from penstock.client.local.cluster import PENSTOCKD
+lazy from penstock.chaos.teams.steps import TeamSteps
 
 HISTORY, RUN, VERDICT, REPORT, LOGS = "history.jsonl", "run.json", "verdict.json", "report.html", "logs"
 WORKING = ("cluster", "disks", "shims", TIER, SOURCE, TARGET, BACKUPS)
@@ -231,8 +232,6 @@ class Run:
             await steps.restore_all(lambda number: self._new_cluster(TARGET, f"{TARGET}-{number}-"))
 
     async def _with_teams(self, teams: TeamOptions) -> None:
-        from penstock.chaos.teams.steps import TeamSteps  # noqa: PLC0415  it needs confluent-kafka
-
         async with self._testbed() as testbed:
             plan = self._plan(testbed)
             self._write_run(testbed, plan)

@@ -26,7 +26,7 @@ from typing import Any
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from penstock._start import end_loading
+from penstock._start import end_loading, import_eagerly
 from penstock.backup.errors import BackupError
 from penstock.cli import nouns
 from penstock.cli.common.terminal import accept_all_characters, buffer_output, guard_terminal
@@ -34,6 +34,13 @@ from penstock.cli.completion import VARIABLE, enable
 from penstock.cli.options import root
 from penstock.client.certificates.errors import CertificateError
 from penstock.mirror.errors import MirrorError
+lazy from penstock.cli.common import output
+lazy from penstock.client.local.cluster import DevClusterError
+lazy from penstock.protocol.errors import PenstockError
+
+_EAGER = {("backup", "create"), ("mirror", "run")}
+"""These load all their code first, as `bench` does. An import must not lengthen a pause of commits or a measured time,
+and a service must not load a part of a later version that was installed while it runs."""
 
 
 class _Outline(TyperGroup):
@@ -41,6 +48,8 @@ class _Outline(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] in nouns.NOUNS:
+            if tuple(args[:2]) in _EAGER or args[0] == "bench":
+                import_eagerly()
             command = _command(*args[:2])
             end_loading()
             return args[0], command, args[1:]
@@ -98,10 +107,6 @@ def run(arguments: Sequence[str]) -> int:
 
 def _report(error: Exception, *, as_json: bool) -> int | None:
     """Report an error and return the exit code, or None if the error is a bug."""
-    from penstock.cli.common import output  # noqa: PLC0415  each command has loaded these, but the help has not
-    from penstock.client.local.cluster import DevClusterError  # noqa: PLC0415  the same
-    from penstock.protocol.errors import PenstockError  # noqa: PLC0415  the same
-
     reasons: dict[type, str] = {DevClusterError: "DEV_CLUSTER", BackupError: "BACKUP"}
     reasons |= {CertificateError: "CERTIFICATES", MirrorError: "MIRROR", typer.TyperException: "USAGE"}
     reason = next((name for kind, name in reasons.items() if isinstance(error, kind)), None)

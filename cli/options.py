@@ -7,6 +7,8 @@ from typing import Annotated, Any
 import typer
 
 from penstock.protocol.address import canonical, check_target
+lazy from penstock import __version__
+lazy from penstock._build import with_commit
 
 
 class Format(StrEnum):
@@ -146,9 +148,6 @@ def root(app: typer.Typer) -> None:
 
 def _show_version(wanted: bool) -> None:
     if wanted:
-        from penstock import __version__  # noqa: PLC0415  only this option needs it
-        from penstock._build import with_commit  # noqa: PLC0415  the same
-
         typer.echo(f"penstock {with_commit(__version__)}")
         raise typer.Exit
 

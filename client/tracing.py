@@ -7,17 +7,17 @@ the program has configured a tracer provider.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
+
+lazy from opentelemetry import context, propagate, trace
+lazy from opentelemetry.context import Context
+lazy from opentelemetry.trace import Link, Span, TracerProvider
 
 from penstock import __version__
 from penstock._extras import install_command
 from penstock.client.records import Delivery, Headers, Record
 from penstock.protocol.address import without_protocol
 from penstock.protocol.errors import PenstockError
-
-if TYPE_CHECKING:
-    from opentelemetry.context import Context
-    from opentelemetry.trace import Link, Span, TracerProvider
 
 SYSTEM = "penstock"
 
@@ -30,11 +30,10 @@ def links(records: Iterable[Record[Any, Any]]) -> list[Link]:
 
 def _api() -> Any:
     try:
-        from opentelemetry import trace  # noqa: PLC0415  an extra
+        return trace
     except ImportError as error:
         problem = f"tracing needs opentelemetry-api, which is not installed: {install_command('tracing')}"
         raise ImportError(problem, name="opentelemetry") from error
-    return trace
 
 
 class RecordTracer:
@@ -42,8 +41,6 @@ class RecordTracer:
 
     def __init__(self, provider: TracerProvider, common: Mapping[str, str | int] | None = None) -> None:
         """`common` has the attributes of all spans."""
-        from opentelemetry import context, propagate, trace  # noqa: PLC0415  an extra
-
         self._trace = trace
         self._contexts = context
         self._propagator = propagate.get_global_textmap()

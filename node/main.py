@@ -3,8 +3,7 @@
 Exit codes: 0 ok, 1 failure, 2 usage or configuration.
 """
 
-# Each command imports what it needs, so that it starts fast, and so that `main` can say which libraries are missing.
-# ruff: noqa: PLC0415
+# Most imports are lazy, so that each command starts fast, and so that `main` can say which libraries are missing.
 
 import contextlib
 import faulthandler
@@ -17,18 +16,39 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
+lazy import uvloop
 
 from penstock import __version__, _system
 from penstock._build import with_commit
 from penstock._extras import why_no_node
 from penstock.node.recovery import UNFINISHED
 from penstock.protocol.secret_output import make_output_private
-
-if TYPE_CHECKING:
-    from penstock.node.settings.config import NodeConfig
+lazy from penstock.node.broker import Broker
+lazy from penstock.node.guard.access.first_administrator import name_administrator, read_token
+lazy from penstock.node.guard.access.new_administrator import FILE, request_administrator
+lazy from penstock.node.listeners.startup import import_listeners
+lazy from penstock.node.parts.access import web_token_verifier
+lazy from penstock.node.parts.context import read_certificates
+lazy from penstock.node.parts.platform import HostPlatform
+lazy from penstock.node.parts.probe_responder import ProbeResponder
+lazy from penstock.node.parts.store_compaction import compact_closed, compact_now
+lazy from penstock.node.parts.store_conversion import convert_if_needed
+lazy from penstock.node.parts.subsystem import BrokerStartError
+lazy from penstock.node.process.clock import wall_ms
+lazy from penstock.node.process.event_loop import NodeEventLoop
+lazy from penstock.node.process.log_output import configure_logging
+lazy from penstock.node.recovery import forced_recovery, store_check, store_replacement
+lazy from penstock.node.settings.config import ConfigError, NodeConfig, load
+lazy from penstock.node.settings.machine_configs import GIB, MachineLayout, derive, write
+lazy from penstock.protocol.limits import MAX_USER_NAME
+lazy from penstock.protocol.text_files import FileError
+lazy from penstock.raft.errors import RaftError
+lazy from penstock.raft.journal import RaftJournal
+lazy from penstock.storage import CommitFailedError, DamagedStoreError, StorageError, Store
+lazy from penstock.storage.conversion import LOG
 
 app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="The Penstock server.", pretty_exceptions_enable=False
@@ -82,13 +102,6 @@ def format_(  # noqa: PLR0913  the options of the command
 
     Use --administrator on one node of a new cluster that has access control. The token is shown once.
     """
-    from penstock.node.guard.access.first_administrator import name_administrator, read_token
-    from penstock.node.process.clock import wall_ms
-    from penstock.protocol.text_files import FileError
-    from penstock.raft.errors import RaftError
-    from penstock.raft.journal import RaftJournal
-    from penstock.storage import StorageError, Store
-
     if administrator is not None and not (new_cluster and administrator.strip()):
         raise typer.BadParameter("--administrator needs a name, and --new-cluster")
     if token_file is not None and administrator is None:
@@ -128,9 +141,6 @@ def configure_machine(  # noqa: PLR0913  the options of the command
 
     Each node gets a file node-ID.toml beside --config, and the directory node-ID below its data_dir.
     """
-    from penstock.node.settings.config import ConfigError
-    from penstock.node.settings.machine_configs import GIB, MachineLayout, derive, write
-
     layout = MachineLayout(nodes, id_step, port_step, memory_gib and memory_gib * GIB, disk_gib and disk_gib * GIB)
     try:
         files = derive(config, layout)
@@ -174,10 +184,6 @@ def start(
         _check_settings(config, reads_keys=not skip_keys)
         return
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node runs, and logs it
-    from penstock.node.process.log_output import configure_logging
-    from penstock.raft.errors import RaftError
-    from penstock.storage import StorageError
-
     with _stopped_node(config) as node_config:
         if (node_config.data_dir / UNFINISHED).exists():
             _fail("`penstockd recover-cluster` was interrupted on this node: run it again")
@@ -185,12 +191,6 @@ def start(
     faulthandler.enable()  # damage in a store page can end the process by a signal; leave a trace in the log
     _tune_process()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    import uvloop
-
-    from penstock.node.listeners.startup import import_listeners
-    from penstock.node.parts.subsystem import BrokerStartError
-    from penstock.node.process.event_loop import NodeEventLoop
-
     import_listeners(node_config)
     gc.freeze()  # the code stays for good, and is 100,000 objects that each full collection would look at
     try:
@@ -214,11 +214,6 @@ def _check_settings(config: Path, *, reads_keys: bool) -> None:
 
 def _check_keys(node: NodeConfig) -> None:
     """End the program if a start would refuse the node's certificates, or the keys of its identity provider."""
-    from penstock.node.parts.access import web_token_verifier
-    from penstock.node.parts.context import read_certificates
-    from penstock.node.parts.subsystem import BrokerStartError
-    from penstock.node.process.clock import wall_ms
-
     try:
         read_certificates(node)
         web_token_verifier(node.access, wall_ms)
@@ -228,13 +223,6 @@ def _check_keys(node: NodeConfig) -> None:
 
 async def _run(config: NodeConfig) -> None:
     """Run the node, and run it again each time it has stopped to compact its store."""
-    from penstock.node.broker import Broker
-    from penstock.node.parts.platform import HostPlatform
-    from penstock.node.parts.probe_responder import ProbeResponder
-    from penstock.node.parts.store_compaction import compact_now
-    from penstock.node.parts.store_conversion import convert_if_needed
-    from penstock.storage import CommitFailedError, DamagedStoreError
-
     platform, probe_responder = HostPlatform(), ProbeResponder(config)
     await convert_if_needed(config, platform, probe_responder)
     while await Broker(config, platform, probe_responder.close).run():
@@ -252,8 +240,6 @@ def compact_store(config: _ConfigFile) -> None:
     Rewrites the segments that have deleted records, and replaces the state store with a compact copy. For a running
     node, use `penstock broker compact-store`.
     """
-    from penstock.node.parts.store_compaction import compact_closed
-
     _show_conversion()
     with _stopped_node(config) as node_config:
         before, after = compact_closed(node_config)
@@ -263,11 +249,9 @@ def compact_store(config: _ConfigFile) -> None:
 @app.command("check-store")
 def check_store(config: _ConfigFile) -> None:
     """Read all records of a stopped node, and list those that are damaged. Exits with 1 if any are."""
-    from penstock.node.recovery.store_check import check_store
-
     _show_conversion()
     with _stopped_node(config) as node:
-        damaged_ranges = check_store(node)
+        damaged_ranges = store_check.check_store(node)
     typer.echo("\n".join(damaged_ranges) or f"{node.store_dir} has no damaged records")
     if damaged_ranges:
         _fail("keep the store and start the node: it repairs these ranges from other replicas")
@@ -280,8 +264,6 @@ def replace_store(config: _ConfigFile) -> None:
     The node keeps its metadata and its vote, and copies its partitions from the other nodes when it starts. The former
     store is moved aside, not deleted.
     """
-    from penstock.node.recovery import store_replacement
-
     with _stopped_node(config) as node:
         store_id, old_store, only_here = store_replacement.replace_store(node)
     typer.echo(f"formatted {node.store_dir}, store id {store_id.hex()}; start the node, and its peers fill it")
@@ -306,7 +288,6 @@ def recover_cluster(
 
     It shows what may be missing, and changes nothing unless you confirm. It cannot be undone.
     """
-    from penstock.node.recovery import forced_recovery, store_replacement
 
     def confirm(report: Iterable[str], question: str = "Give up the lost nodes, and what only they have?") -> bool:
         typer.echo("\n".join(report))
@@ -340,10 +321,6 @@ def add_administrator(
 
     Run it beside a running node, with the right to write to its data directory. The node's audit log records it.
     """
-    from penstock.node.guard.access.new_administrator import FILE, request_administrator
-    from penstock.node.process.clock import wall_ms
-    from penstock.protocol.limits import MAX_USER_NAME
-
     if not 0 < len(user) <= MAX_USER_NAME or not user.isprintable() or user != user.strip():
         raise typer.BadParameter(f"a name has 1 to {MAX_USER_NAME} printable characters, and no space at its ends")
     with _stopped_node(config) as node:
@@ -363,13 +340,9 @@ def add_administrator(
 @contextlib.contextmanager
 def _stopped_node(config: Path) -> Iterator[NodeConfig]:
     """Yield the configuration, and end the program with a message if the work on the node's files fails."""
-    from penstock.node.settings import config as configuration
-    from penstock.raft.errors import RaftError
-    from penstock.storage import StorageError
-
     try:
-        yield configuration.load(config)
-    except configuration.ConfigError as error:
+        yield load(config)
+    except ConfigError as error:
         _fail(str(error), code=2)
     except (StorageError, RaftError, OSError) as error:
         _fail(str(error))
@@ -377,8 +350,6 @@ def _stopped_node(config: Path) -> Iterator[NodeConfig]:
 
 def _show_conversion() -> None:
     """A command that opens the store of an older version converts it first. Let that say how far it is."""
-    from penstock.storage.conversion import LOG
-
     LOG.addHandler(logging.StreamHandler())
     LOG.setLevel(logging.INFO)
 

@@ -4,6 +4,8 @@ import sys
 
 from penstock import __version__
 from penstock._build import with_commit
+from penstock._start import begin_loading, end_loading
+lazy from penstock import cli
 
 
 def main() -> None:
@@ -11,12 +13,8 @@ def main() -> None:
     if sys.argv[1:] == ["--version"]:
         print(f"penstock {with_commit(__version__)}")
         return
-    from penstock._start import begin_loading, end_loading  # noqa: PLC0415  see above
-
     begin_loading()
     try:
-        from penstock import cli  # noqa: PLC0415  see above
-
         cli.main()
     except KeyboardInterrupt:  # typer handles it only once it is imported, and while it runs a command
         sys.exit(130)  # as shells report SIGINT

@@ -19,7 +19,6 @@ two commits. `store.room` keeps track of the disk space; its ballast is space th
 import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
-from typing import TYPE_CHECKING
 
 from penstock.storage.disk_space import DiskSpaceState
 from penstock.storage.errors import (
@@ -35,9 +34,7 @@ from penstock.storage.pacing import DutyCycle
 from penstock.storage.state_transaction import StateStoreTransaction, fatal_on_error
 from penstock.storage.write_group import WriteGroup, log_of
 from penstock.storage.writes import Compact, ExpireProducers, Outcome, Repair, Write, appended_bytes
-
-if TYPE_CHECKING:
-    from penstock.storage.store import Store
+lazy from penstock.storage.store import Store
 
 _log = logging.getLogger("penstock.storage.commit")
 

@@ -24,13 +24,11 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from penstock.storage.errors import StoreFullError
 from penstock.storage.reserve import ReserveBudget
-
-if TYPE_CHECKING:
-    from penstock.storage.env import StoreEnvironment
+lazy from penstock.storage.env import StoreEnvironment
 
 _log = logging.getLogger(__name__)
 

@@ -1,9 +1,6 @@
 """The exceptions of the store, which holds a node's partition logs. Those that prevent a start say what to do."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from penstock.storage.types import PartitionKey
+lazy from penstock.storage.types import PartitionKey
 
 
 class StorageError(Exception):

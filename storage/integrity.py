@@ -4,7 +4,6 @@ It does not read the batches in segment files; `check` does that.
 """
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
 import lmdb
 
@@ -12,9 +11,7 @@ from penstock.storage.block_index import SegmentRow
 from penstock.storage.blocks import unpack_block
 from penstock.storage.layout import GARBAGE_ALL, OFFSET_KEY, damaged
 from penstock.storage.rows import ChecksummedRows, unreadable
-
-if TYPE_CHECKING:
-    from penstock.storage.store import Store
+lazy from penstock.storage.store import Store
 
 
 def check_state(store: Store) -> None:

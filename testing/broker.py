@@ -14,14 +14,16 @@ import tempfile
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import Self
+
+lazy import grpc
 
 from penstock._extras import why_no_node
-
-if TYPE_CHECKING:
-    import grpc
-
-    from penstock.client.admin.topic_config import ConfigValue
+lazy from penstock.client import blocking
+lazy from penstock.client.admin.topic_config import ConfigValue
+lazy from penstock.client.local import security
+lazy from penstock.client.local.plan import HOST, NodePlan, make_plan, node_config
+lazy from penstock.client.local.ports import free_ports
 
 START_TIMEOUT_S = 60.0
 """Generous, for busy machines."""
@@ -75,15 +77,11 @@ class LocalBroker:
 
         They are empty if it is not secure.
         """
-        from penstock.client.local import security  # noqa: PLC0415  see the package
-
         return security.client_environment(self._running_in()) if self._is_secure else {}
 
     @property
     def credentials(self) -> grpc.ChannelCredentials | None:
         """The credentials for clients in this process, or None if the broker is not secure."""
-        from penstock.client.local import security  # noqa: PLC0415  see the package
-
         return security.credentials(self._running_in()) if self._is_secure else None
 
     def _running_in(self) -> Path:
@@ -117,10 +115,6 @@ class LocalBroker:
 
     def _configure(self, process: subprocess.Popen[bytes], folder: Path) -> str:
         """Write the settings, and notify the node's process, which is already loading its code. Return the address."""
-        from penstock.client.local import security  # noqa: PLC0415  see the package
-        from penstock.client.local.plan import HOST, NodePlan, make_plan, node_config  # noqa: PLC0415
-        from penstock.client.local.ports import free_ports  # noqa: PLC0415
-
         client, peer, kafka = free_ports(3)
         plan = make_plan([client, peer], durability="os", limits=LIMITS, auto_create_topics=self._auto_create_topics)
         node = NodePlan(1, client, peer, kafka_port=kafka)
@@ -154,8 +148,6 @@ class LocalBroker:
 
     def new_topic(self, partitions: int = 1, config: Mapping[str, ConfigValue] | None = None) -> str:
         """Create a topic that no other test has, and return its name. `config`: as for `Admin.create_topic`."""
-        from penstock.client import blocking  # noqa: PLC0415
-
         name = f"test-{next(self._numbers)}"
         with blocking.Admin(self.bootstrap, credentials=self.credentials) as admin:
             admin.create_topic(name, partitions, config=config)

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
+lazy import pwd  # Windows lacks it
 
 from penstock.backup.errors import BackupError
 from penstock.backup.formats.backup_format import FOLDER, UNFINISHED
@@ -157,8 +158,6 @@ def advice_for(root: Path, error: OSError) -> str:
 
 
 def _user(uid: int) -> str:
-    import pwd  # noqa: PLC0415  Windows lacks it
-
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

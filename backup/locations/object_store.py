@@ -9,6 +9,7 @@ from typing import Protocol
 from penstock.backup.errors import BackupError, DamagedObjectError
 from penstock.backup.locations.folder_store import FolderObjectStore
 from penstock.backup.plans.backup_plan import StoredObjectInfo
+lazy from penstock.backup.locations.s3_store import S3ObjectStore
 
 
 class ObjectStore(Protocol):
@@ -133,8 +134,6 @@ def open_store(address: str) -> ObjectStore:
     """Open `s3://BUCKET/PREFIX` or a folder. Connects to nothing yet. Raises BackupError."""
     scheme, separator, _ = address.partition("://")
     if scheme == "s3" and separator:
-        from penstock.backup.locations.s3_store import S3ObjectStore  # noqa: PLC0415  needs an extra
-
         return S3ObjectStore(address)
     if separator:
         raise BackupError(f"{address!r} is neither a folder nor s3://BUCKET/PREFIX")

@@ -16,10 +16,14 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Ite
 from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
+from importlib.util import find_spec
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
+
+lazy from obstore.exceptions import BaseError
+lazy from obstore.store import S3Store as Bucket
 
 from penstock._extras import install_command
 from penstock.backup.concurrency import for_each
@@ -317,12 +321,8 @@ class S3ObjectStore:
         """The client for uploads, which the first one opens."""
 
     def _open(self, *, for_uploads: bool = False, **config: str) -> Any:
-        try:
-            from obstore.exceptions import BaseError  # noqa: PLC0415  an extra
-            from obstore.store import S3Store as Bucket  # noqa: PLC0415  an extra
-        except ImportError as error:
-            text = f"s3:// needs the library obstore: {install_command('s3')}"
-            raise BackupError(text) from error
+        if find_spec("obstore") is None:
+            raise BackupError(f"s3:// needs the library obstore: {install_command('s3')}")
         options = {"timeout": REQUEST_TIMEOUT, "allow_http": self._endpoint.lower().startswith("http://")}
         options["connect_timeout"] = CONNECT_TIMEOUT
         if for_uploads:

@@ -14,6 +14,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # documented 
     ConfigResource,
     NewTopic,
 )
+lazy import kafka
 
 KIB, MIB = 1 << 10, 1 << 20
 WAIT_S = 180
@@ -62,8 +63,6 @@ class Client:
 
     def replicate(self, topic: str, partition: int) -> None:
         """Make node 2 a replica of a partition of node 1, and wait until it is in sync."""
-        import kafka  # noqa: PLC0415  only for this call, which librdkafka lacks
-
         admin = kafka.KafkaAdminClient(bootstrap_servers=self._bootstrap)
         try:
             errors = admin.alter_partition_reassignments({kafka.TopicPartition(topic, partition): [1, 2]})

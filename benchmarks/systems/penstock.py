@@ -40,6 +40,7 @@ from penstock.client.local import security
 from penstock.client.local.cluster import PENSTOCKD, DevCluster, DevClusterError
 from penstock.client.local.plan import ClusterPlan, make_plan
 from penstock.client.local.ports import free_ports
+lazy from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
 
 NODES = 3
 USER = "benchmark"
@@ -164,8 +165,6 @@ class SecureSystem(PenstockSystem):
 
     def start(self, folder: Path) -> None:
         """Start a new cluster, and make the client's certificate and ACL."""
-        from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes  # noqa: PLC0415  needs cryptography
-
         super().start(folder)
         lifetimes = CertificateLifetimes(security.LIFETIME, security.AUTHORITY_LIFETIME)
         CertificateFolder(self._certificates(), datetime.now(UTC).replace(microsecond=0), lifetimes).add([], [USER])

@@ -5,16 +5,14 @@ import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
 from penstock.chaos.cluster import Cluster
-
-if TYPE_CHECKING:
-    from penstock.chaos.disks import Disks
-    from penstock.chaos.links import Links
-    from penstock.chaos.mirror_processes import MirrorService
-    from penstock.chaos.roles import Roles
-    from penstock.chaos.tier import Tier
+lazy from penstock.chaos.disks import Disks
+lazy from penstock.chaos.links import Links
+lazy from penstock.chaos.mirror_processes import MirrorService
+lazy from penstock.chaos.roles import Roles
+lazy from penstock.chaos.tier import Tier
 
 Params = Mapping[str, Any]
 """The parameters of one injection, as JSON."""

@@ -28,6 +28,9 @@ from penstock.chaos.member.voice import Voice
 from penstock.chaos.member.witness import Witness
 from penstock.client import Consumer, PenstockError, Record
 
+# These must not be loaded before the fork.
+lazy from penstock.chaos.member import librdkafka, librdkafka_sender, share_workers, with_aiokafka
+
 POLL_TIMEOUT_S = 0.25
 RETRY_S = 0.2
 """Pause after an error."""
@@ -46,20 +49,14 @@ def live(connection: socket.socket) -> None:
             os.dup2(connection.fileno(), standard.fileno())
         os.execvp(fields["program"][0], [*fields["program"], line.decode().strip()])  # noqa: S606  our own program
     if fields["client"] == "aiokafka":
-        from penstock.chaos.member import with_aiokafka  # noqa: PLC0415  it must not be loaded before the fork
-
         kind = SenderPlan if fields["job"] == "send" else MemberPlan
         with_aiokafka.live(kind.from_line(line), connection, reader)
         return
     if fields["job"] == "send":
-        from penstock.chaos.member import librdkafka_sender  # noqa: PLC0415  as above
-
         librdkafka_sender.live(SenderPlan.from_line(line), connection, reader)
         return
     plan = MemberPlan.from_line(line)
     if plan.kafka is not None:
-        from penstock.chaos.member import librdkafka  # noqa: PLC0415  as above
-
         librdkafka.live(plan, connection, reader)
         return
     logging.getLogger("penstock").addHandler(logging.NullHandler())  # the client's warnings are expected here
@@ -70,8 +67,6 @@ def _work(plan: WorkersPlan, connection: socket.socket, reader: Iterable[bytes])
     """Run the workers of a queue."""
     orders = Orders(reader, in_hurry=plan.in_hurry)
     if plan.client == "librdkafka":
-        from penstock.chaos.member import share_workers  # noqa: PLC0415  it must not be loaded before the fork
-
         share_workers.live(plan, connection, orders)
     elif plan.client == "process":
         library_workers.live(plan, connection, orders)

@@ -11,6 +11,7 @@ from typing import Any
 
 from penstock.chaos.history import entries
 from penstock.chaos.measure import measure
+lazy from penstock.chaos.report.page import render
 
 FILE = "report.html"
 
@@ -21,8 +22,6 @@ class ReportError(Exception):
 
 def write_report(folder: Path) -> Path:
     """Write the report to the folder and return its path. Raises ReportError, chaos.history.HistoryError, OSError."""
-    from penstock.chaos.report.page import render  # noqa: PLC0415  jinja2 and matplotlib are for reports only
-
     verdict, run = read_run(folder)
     path = folder / FILE
     path.write_text(render(folder, verdict, run), encoding="utf-8")

@@ -7,13 +7,13 @@ it, and only to draw something.
 import io
 from collections.abc import Mapping, Sequence
 from math import nan
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import matplotlib as mpl
+lazy from matplotlib.axes import Axes
+lazy from matplotlib.figure import Figure
 
 from penstock.chaos import words
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
 
 Json = Mapping[str, Any]
 
@@ -54,8 +54,6 @@ _STYLE: Any = {
 
 def timeline(measures: Json) -> str:
     """Draw the measurements, given as JSON. Return an `<svg>` element."""
-    import matplotlib as mpl  # noqa: PLC0415  slow
-
     with mpl.rc_context(_STYLE):
         return _svg(_draw(measures))
 
@@ -72,8 +70,6 @@ def rows_of(spans: Sequence[tuple[float, float]]) -> list[int]:
 
 
 def _draw(measures: Json) -> Figure:
-    from matplotlib.figure import Figure  # noqa: PLC0415  slow
-
     faults = [fault for fault in measures["faults"] if fault["status"] != "skipped"]
     duration = max(1.0, measures["duration_s"])
     width = min(MAX_WIDTH_IN, max(WIDTH_IN, WIDTH_OF_FAULT_IN * len(faults)))

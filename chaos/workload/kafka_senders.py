@@ -6,15 +6,15 @@ workload.
 
 import asyncio
 import functools
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import confluent_kafka
+lazy from confluent_kafka import KafkaError, Message, Producer
 
 from penstock.chaos.history import payload
 from penstock.chaos.workload.options import Access, KafkaSenders
 from penstock.chaos.workload.process import Common, Pending, Process, WorkloadError
 from penstock.client import TopicPartition
-
-if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Message, Producer
 
 TICK_S = 0.05
 
@@ -30,8 +30,6 @@ class KafkaSender(Process):
 
     async def run(self) -> None:
         """See Process."""
-        import confluent_kafka  # noqa: PLC0415  only the scenarios with Kafka's clients need it
-
         producer = confluent_kafka.Producer(
             {
                 "bootstrap.servers": self.access.kafka,

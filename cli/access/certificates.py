@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -18,9 +18,8 @@ from penstock.client.certificates.names import (
     parse_node,
     user_environment,
 )
-
-if TYPE_CHECKING:
-    from penstock.client.certificates.pem import CertificateDescription
+lazy from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
+lazy from penstock.client.certificates.pem import CertificateDescription, describe
 
 DAYS = 365
 AUTHORITY_DAYS = 3650
@@ -52,9 +51,6 @@ def create(
     Example: penstock certificates create tls --node 1=broker-1.example,10.0.0.1 --user alice
     """
     check_installed()
-    from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes  # noqa: PLC0415  as below
-    from penstock.client.certificates.pem import describe  # noqa: PLC0415  needs cryptography
-
     folder, now = folder.absolute(), datetime.now(UTC).replace(microsecond=0)
     lifetimes = CertificateLifetimes(timedelta(days=days), timedelta(days=ca_days))
     nodes, users = [parse_node(text) for text in node or ()], user or []
@@ -108,8 +104,6 @@ def show_(
     Example: penstock certificates show tls/node-1.pem
     """
     check_installed()
-    from penstock.client.certificates.pem import describe  # noqa: PLC0415  needs cryptography
-
     certificates = describe(files, datetime.now(UTC))
     show(settings, {"certificates": _documents(certificates)}, _table(certificates))
     return EXIT_UNHEALTHY if any(one.days_left < 0 for one in certificates) else EXIT_OK

@@ -9,7 +9,6 @@ from typing import Any
 
 from rich.cells import cell_len
 
-from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.cli.common.acl_text import hint
 from penstock.cli.common.terminal import has_all_characters, unguarded
 from penstock.cli.settings import Format, Settings

@@ -11,7 +11,6 @@ from typing import Annotated, Any
 
 import typer
 
-from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, error_document, say, show
 from penstock.cli.common.stalled_moves import MoveProgress, causes
 from penstock.cli.settings import Format, Settings

@@ -5,14 +5,16 @@ import io
 import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, BinaryIO, TextIO, cast
+lazy import asyncio
+lazy from asyncio import TimerHandle
+
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
 from penstock.protocol.printable import without_controls
 
 if TYPE_CHECKING:
-    from asyncio import TimerHandle
-
     from _typeshed import ReadableBuffer
-    from rich.progress import Progress, TaskID
 
 # ---- Keeps control characters from the terminal, whichever command writes them and in whichever format.
 #
@@ -126,8 +128,6 @@ def _bar(length: float, *, ascii_only: bool) -> str:
 
 def terminal() -> tuple[int, bool]:
     """Return the width of the terminal (80 if there is none), and whether it has only ASCII characters."""
-    from rich.console import Console  # noqa: PLC0415  takes longer to import than most commands need
-
     console = Console()
     return console.width, console.options.ascii_only or console.is_dumb_terminal
 
@@ -138,10 +138,6 @@ PROGRESS_INTERVAL_S = 0.2
 
 
 def _progress(*, shows_times: bool) -> Progress:
-    # rich takes longer to import than most commands need
-    from rich.console import Console  # noqa: PLC0415
-    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn  # noqa: PLC0415
-
     times = (TimeElapsedColumn(), TimeRemainingColumn()) if shows_times else ()
     columns = (BarColumn(), TextColumn("{task.description}"), *times)
     return Progress(*columns, console=Console(file=unguarded(sys.stderr)), transient=True)
@@ -166,8 +162,6 @@ class ProgressBar:
             self._update()
 
     def _update(self) -> None:
-        import asyncio  # noqa: PLC0415  `penstock --help` does not need it
-
         if self._bar is not None and self._task is not None:
             completed, text = self._state()
             self._bar.update(self._task, total=self.size, completed=completed, description=text)

@@ -52,6 +52,7 @@ from penstock.client.records import BeforeEnd, Isolation
 from penstock.client.text.lines import BytesEncoding
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
+lazy from penstock.cli.records.consume_parquet import to_parquet
 
 # ---- `penstock consume --group`: reads as a member of a group, and commits the records that were printed.
 
@@ -478,8 +479,6 @@ def consume(  # noqa: PLR0913  the options of the command
     has_range = bool(partition) or offset is not None or until is not None
     _check_sharing(group, queue, commit, has_range=has_range, from_beginning=from_beginning)
     if file is not None:
-        from penstock.cli.records.consume_parquet import to_parquet  # noqa: PLC0415  only this option needs it
-
         conflicting = {"several topics": len(topics) > 1, "--group": group, "--queue": queue, "--property": prop}
         conflicting |= {"--output-encoding": output_encoding is not BytesEncoding.RAW}
         _refuse(conflicting | {"read_uncommitted": isolation != "read_committed"}, "cannot be used with --output")

@@ -17,6 +17,7 @@ from penstock.client.schemas.codec import MissingLibraryError
 from penstock.client.tables.options import TableOptions
 from penstock.client.tables.reading import TablePiece, read_pieces, with_source
 from penstock.client.tables.scan import OvertakenError
+lazy from penstock.client.tables.parquet import write_parquet
 
 
 def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions, max_records: int | None) -> int:
@@ -33,8 +34,6 @@ def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions
         raise typer.BadParameter(error.message, param_hint="--column") from error
     except MissingLibraryError as error:
         raise OutputError(str(error)) from error
-    from penstock.client.tables.parquet import write_parquet  # noqa: PLC0415 - it imports pyarrow
-
     asyncio.run(settings.check_cluster())
     counts = {"records": 0, "undecoded": 0}
     previous_handlers = {one: signal.signal(one, signal.default_int_handler) for one in _ending_signals()}

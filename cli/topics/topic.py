@@ -5,11 +5,10 @@ import sys
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 
-from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.cli.common.arguments import (
     Name,
     Names,
@@ -46,9 +45,7 @@ from penstock.protocol.printable import printable
 from penstock.protocol.setting_text import value_text
 from penstock.protocol.topic_settings import no_spare_replica
 from penstock.protocol.wording import counted
-
-if TYPE_CHECKING:
-    from penstock.cli.topics.keys import KeyRemappingWarning
+lazy from penstock.cli.topics.keys import KeyRemappingWarning, moved_keys
 
 # ---- Says which nodes lack replicas of a topic, and why: for `topic create`, `add-partitions` and `describe`.
 
@@ -354,8 +351,6 @@ def add_partitions(
     \b
     Example: penstock topic add-partitions orders --partitions 6
     """
-    from penstock.cli.topics.keys import moved_keys  # noqa: PLC0415  it loads the consumer
-
     topic_name = one_topic(name, topic)
 
     async def once(admin: Admin) -> int:

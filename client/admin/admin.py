@@ -21,7 +21,6 @@ from typing import Any, Literal, Self
 
 import grpc
 
-from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.client.admin import (
     access,
     cluster,

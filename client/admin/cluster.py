@@ -12,7 +12,6 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.admin.descriptions import (
     BrokerDescription,

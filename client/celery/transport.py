@@ -14,6 +14,7 @@ from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
 from penstock.client.celery.routes import KINDS
 from penstock.client.celery.settings import DEFAULT_PORT, SCHEME, Settings, settings_of
+lazy from penstock.client.celery import failures  # kombu may be used without Celery
 
 # When kombu goes on to the next of several URLs, it looks up the scheme, and no longer `broker_transport`.
 # _penstock_kombu.py does the same, but a program that is bundled without its packages' metadata has no entry points.
@@ -43,8 +44,6 @@ class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types
         """The index of the channel that is asked first for a message."""
         worker.adapt()
         if "celery.worker.consumer" in sys.modules:
-            from penstock.client.celery import failures  # noqa: PLC0415  kombu may be used without Celery
-
             failures.connect()
         tokens.adapt()
         flower.adapt(client)

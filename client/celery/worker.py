@@ -7,6 +7,8 @@ from functools import cache, wraps
 from typing import Any
 
 from kombu import matcher
+lazy from celery import signals  # kombu may be used without Celery
+lazy from celery.worker.pidbox import Pidbox
 
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
@@ -14,14 +16,13 @@ from penstock.client.celery.mailboxes import SENT_MS
 from penstock.client.celery.revoked import is_for_pattern, revocations_in
 from penstock.client.celery.settings import SCHEME
 from penstock.client.celery.successors import note_next_step
+lazy from penstock.client.celery import starts
 
 
 def adapt() -> None:
     """Adapt Celery's worker, if this process has loaded it. Each new transport calls this."""
     _allow_mingle_and_gossip()
     if "celery.worker" in sys.modules:  # before the pool forks
-        from celery import signals  # noqa: PLC0415 - kombu may be used without Celery
-
         signals.task_prerun.connect(note_next_step)
     if "celery.worker.consumer" in sys.modules:
         _hook()
@@ -29,11 +30,6 @@ def adapt() -> None:
 
 @cache
 def _hook() -> None:
-    from celery import signals  # noqa: PLC0415 - a sender does not load the worker
-    from celery.worker.pidbox import Pidbox  # noqa: PLC0415 - likewise
-
-    from penstock.client.celery import starts  # noqa: PLC0415 - likewise
-
     starts.install()
     Pidbox.on_message = _hearing_revocations(Pidbox.on_message)
     signals.worker_ready.connect(_read_revocations)

@@ -21,6 +21,8 @@ from penstock.client.certificates.names import (
 )
 from penstock.client.local.plan import ADMINISTRATOR
 from penstock.client.security.credentials import credentials_from
+lazy from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
+lazy from penstock.client.certificates.pem import replace_file
 
 FOLDER = "certificates"
 KAFKA_SETTINGS = "kafka.properties"
@@ -37,9 +39,6 @@ _OWN_FILE = re.compile(
 def prepare(home: Path, host: str, node_ids: Iterable[int]) -> None:
     """Make or renew the certificates of the cluster in this folder. Raises CertificateError."""
     check_installed()
-    from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes  # noqa: PLC0415  needs cryptography
-    from penstock.client.certificates.pem import replace_file  # noqa: PLC0415  the same
-
     now, path = datetime.now(UTC).replace(microsecond=0), (home / FOLDER).absolute()
     if any(file.suffix != ".part" for file in _with_own_names(path)) and not _is_own(path):
         raise CertificateError(f"{path} has other certificates or settings; move them away, or choose another folder")

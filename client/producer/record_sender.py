@@ -8,7 +8,9 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import CodeType
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from opentelemetry.trace import Span
 
 from penstock.client.errors import (
     BufferFullError,
@@ -41,9 +43,6 @@ from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import Span
 
 
 class RecordSender[V = bytes, K = bytes]:

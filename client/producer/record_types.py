@@ -8,18 +8,16 @@ import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from operator import index
 from types import CodeType
-from typing import TYPE_CHECKING, Any, SupportsIndex
+from typing import Any, SupportsIndex
+
+lazy from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from penstock.client.errors import InvalidRequestError, WrongTypeError
 from penstock.client.records import Headers, NewRecord
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_REQUEST_ID
 from penstock.protocol.reasons import Reason
-
-if TYPE_CHECKING:
-    from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
-
-    from penstock.v1.producer_service_pb2 import PublishRecord
+lazy from penstock.v1.producer_service_pb2 import PublishRecord
 
 _ADVICE: dict[type, str] = {
     str: ": encode it, for example 'text'.encode()",

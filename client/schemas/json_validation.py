@@ -24,6 +24,7 @@ from penstock.client.schemas.json_branches import nodes_in
 from penstock.client.schemas.json_steps import REFERENCES, most_steps
 from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas.json_drafts import dialect_note, draft_of, objects_in
+lazy from penstock.protocol.schemas import json_meta
 
 _BASE = "https://schema.invalid/"
 """What relative URIs start from."""
@@ -41,8 +42,6 @@ class JsonValidator:
     def __init__(self, schema: SchemaText) -> None:
         """Raises InvalidSchemaError."""
         rs, self._schema = library("jsonschema_rs", "JSON Schema"), schema
-        from penstock.protocol.schemas import json_meta  # noqa: PLC0415 - it imports that library
-
         try:
             root, used = json.loads(schema.text), documents_of(schema.uses)
             json_meta.check(root, draft_of(root), "#", with_formats=False)

@@ -38,6 +38,9 @@ from penstock.client.schemas.codec import (
 from penstock.client.schemas.exact_values import Convert
 from penstock.client.schemas.field_values import UNSAID, Notation
 from penstock.protocol.schemas.avro_types import PRIMITIVES
+lazy from penstock.client.schemas import avro
+lazy from penstock.client.schemas.json_validation import JsonValidator
+lazy from penstock.client.schemas.protobuf import written_types
 
 FIRST_TYPE = (0,)
 """The path to the first message type of a Protobuf file, which Confluent's console producer encodes too."""
@@ -151,8 +154,6 @@ _ENCODER = json.JSONEncoder(
 
 def avro_decoder(written: SchemaText) -> Decode:
     """Return a function that reads Avro as written, and refuses data that goes on after the value."""
-    from penstock.client.schemas import avro  # noqa: PLC0415 - only what is used is imported
-
     root, marks = avro.parse_with_marks(written)
     named = marks["__named_schemas"]
     alike = {name for form in (root, *named.values()) for name in _records_alike(form, named)}
@@ -214,8 +215,6 @@ def json_encoder(
 
 
 def _json_encoder(schema: SchemaText) -> Callable[[bytes], bytes]:
-    from penstock.client.schemas.json_validation import JsonValidator  # noqa: PLC0415 - only what is used is imported
-
     def refuse(word: str) -> None:
         raise ValueError(f"{word} is no number of JSON")
 
@@ -229,8 +228,6 @@ def _json_encoder(schema: SchemaText) -> Callable[[bytes], bytes]:
 
 
 def _protobuf_encoder(schema: SchemaText, steps: Sequence[int]) -> Callable[[bytes], bytes]:
-    from penstock.client.schemas.protobuf import written_types  # noqa: PLC0415 - only what is used is imported
-
     kind, path = written_types(schema)(steps), encode_path(steps)
     converter = _ProtobufConverter()
 
@@ -379,8 +376,6 @@ def _quoted_number(text: str) -> int | JsonNumber | None:
 
 
 def _avro_encoder(schema: SchemaText, notation: Notation) -> Callable[[bytes], bytes]:
-    from penstock.client.schemas import avro  # noqa: PLC0415 - only what is used is imported
-
     codec, (root, marks) = avro.AvroCodec(schema), avro.parse_with_marks(schema)
     convert = _AvroConversions(marks, notation).of(root).convert
 

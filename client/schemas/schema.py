@@ -25,6 +25,11 @@ from penstock.protocol import text_files
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.text_files import FileError
+lazy from penstock.client.schemas import avro, protobuf
+lazy from penstock.client.schemas.avro import AvroCodec
+lazy from penstock.client.schemas.avro_types import mapped
+lazy from penstock.client.schemas.json_codec import JsonCodec, JsonModelCodec
+lazy from penstock.client.schemas.protobuf import ProtobufCodec
 
 # ---- Schema files.
 
@@ -145,13 +150,9 @@ class _WriterSchema(Schema[Any]):
 
     def decoder(self, written: SchemaText) -> Decode:
         if written.format == "avro":
-            from penstock.client.schemas import avro  # noqa: PLC0415 - only what is used is imported
-
             return avro.decoder(avro.parse(written), None, None)
         if written.format == "json":
             return _json_as_written
-        from penstock.client.schemas import protobuf  # noqa: PLC0415 - the same
-
         return protobuf.written_decoder(written)
 
 
@@ -245,31 +246,20 @@ def _once(make: Callable[[], SchemaCodec]) -> Callable[[], SchemaCodec]:
 
 def _of_text(text: SchemaText) -> SchemaCodec:
     if text.format == "avro":
-        from penstock.client.schemas.avro import AvroCodec  # noqa: PLC0415 - only what is used is imported
-
         return AvroCodec(text)
-    from penstock.client.schemas.json_codec import JsonCodec  # noqa: PLC0415 - the same
-
     return JsonCodec(text)
 
 
 def _of_message(kind: type[Message]) -> SchemaCodec:
-    from penstock.client.schemas.protobuf import ProtobufCodec  # noqa: PLC0415 - only what is used is imported
-
     return ProtobufCodec(kind)
 
 
 def _avro_of_type(kind: Any, namespace: str | None) -> SchemaCodec:
-    from penstock.client.schemas.avro import AvroCodec  # noqa: PLC0415 - only what is used is imported
-    from penstock.client.schemas.avro_types import mapped  # noqa: PLC0415 - the same
-
     mapping = mapped(kind, namespace)
     return AvroCodec(SchemaText("avro", json.dumps(mapping.schema)), mapping.dump, mapping.load, mapping.literals)
 
 
 def _json_of_type(kind: Any, wanted: Format | None) -> SchemaCodec:
-    from penstock.client.schemas.json_codec import JsonModelCodec  # noqa: PLC0415 - only what is used is imported
-
     codec = JsonModelCodec(kind)
     if wanted == "json":  # otherwise it only reads, and the writer's schema may tell the classes apart
         codec.check_unions()

@@ -9,11 +9,14 @@ import re
 import ssl
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Self
 
 import certifi
 import grpc
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives import serialization as forms
 
 from penstock import _system
 from penstock.client.checks import invalid
@@ -194,11 +197,8 @@ def _read_key(path: str, password: str) -> bytes:
         return pem
     if not password:
         raise invalid(f"{path} needs a password: set PENSTOCK_TLS_KEY_PASSWORD, or credentials=tls(key_password=...)")
-    try:
-        from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415  an extra
-        from cryptography.hazmat.primitives import serialization as forms  # noqa: PLC0415  the same
-    except ImportError:
-        raise invalid(f"{path} has a password, which needs a library; run: pip install cryptography") from None
+    if find_spec("cryptography") is None:
+        raise invalid(f"{path} has a password, which needs a library; run: pip install cryptography")
     try:
         key = forms.load_pem_private_key(pem, password.encode(errors="surrogateescape"))
     except ValueError, TypeError, UnsupportedAlgorithm:

@@ -5,7 +5,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from importlib.util import find_spec
 from itertools import chain, count
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
+
+lazy import pyarrow as pa
 
 from penstock._extras import install_command
 from penstock.client.records import BeforeEnd, CommitPoint, Record
@@ -15,12 +17,9 @@ from penstock.client.tables.options import Bootstrap, TableConfig, TableOptions
 from penstock.client.tables.scan import Offsets, TopicScan
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.lineage import NO_LINEAGE, TopicLineage
-
-if TYPE_CHECKING:
-    import pyarrow as pa
-
-    from penstock.client.tables.merging import SourcedTable
-    from penstock.client.tables.rows import TableBuilder
+lazy from penstock.client.tables.key_versions import KeyMatcher
+lazy from penstock.client.tables.merging import SourcedTable, TableSource, merged
+lazy from penstock.client.tables.rows import TableBuilder, checked_columns
 
 MAX_SCANS = 3
 """How often the latest values are read, if compaction removes tombstones meanwhile."""
@@ -106,8 +105,6 @@ def read_pieces(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions
 def _checked(options: TableOptions) -> TableConfig:
     config = TableConfig(**options)
     check_libraries()
-    from penstock.client.tables.rows import checked_columns  # noqa: PLC0415 - it imports pyarrow
-
     checked_columns(config)
     return config
 
@@ -118,15 +115,11 @@ def concat_pieces(pieces: Iterable[TablePiece | pa.Table]) -> pa.Table:
     Prefer the pieces: where a column has become text, they are decoded again, while tables can only be converted.
     """
     check_libraries()
-    from penstock.client.tables.merging import merged  # noqa: PLC0415 - it imports pyarrow
-
     return merged(list(map(with_source, pieces)))
 
 
 def with_source(piece: TablePiece | pa.Table) -> SourcedTable:
     """Return the table of a piece with its source, unless the application has replaced the table."""
-    from penstock.client.tables.merging import SourcedTable  # noqa: PLC0415 - it imports pyarrow
-
     if not isinstance(piece, TablePiece):
         return SourcedTable(piece, None)
     sourced = piece._sourced  # noqa: SLF001 - it is hidden only from applications
@@ -142,10 +135,6 @@ def check_libraries() -> None:
 
 
 def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig, *, may_leave_rest: bool) -> Generator[TablePiece]:
-    from penstock.client.tables.key_versions import KeyMatcher  # noqa: PLC0415 - it imports the codecs
-    from penstock.client.tables.merging import SourcedTable, TableSource  # noqa: PLC0415 - it imports pyarrow
-    from penstock.client.tables.rows import TableBuilder  # noqa: PLC0415 - it imports pyarrow
-
     for scans_left in reversed(range(MAX_SCANS)):
         with closing(TopicScan(bootstrap, topic, config, may_leave_rest=may_leave_rest)) as scan:
             scan.open()

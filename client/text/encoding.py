@@ -15,6 +15,7 @@ from penstock.client.text.entries import InputError, InputProgress, InputRecord
 from penstock.client.text.lines import Export
 from penstock.protocol.printable import printable, shell_word
 from penstock.protocol.reasons import Reason
+lazy from penstock.client.schemas.cells import CellParser
 
 _MAY_GROUP_THOUSANDS = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
 _DECIMAL = re.compile(r"\s*[+-]?[0-9]*\.[0-9]+\s*")
@@ -27,8 +28,6 @@ class InputEncoder:
     def __init__(
         self, schema_id: int, schema: SchemaText, notation: Notation = UNSAID, steps: Sequence[int] = FIRST_TYPE
     ) -> None:
-        from penstock.client.schemas.cells import CellParser  # noqa: PLC0415 - it imports the codecs
-
         self._head, self._encode = head_of(schema_id), json_encoder(schema, notation, steps)
         self._cells = CellParser(schema, notation)
         whole = self._cells.whole

@@ -31,6 +31,9 @@ from pathlib import Path
 from penstock.node.founding.decision import Stage
 from penstock.protocol.address import Address
 from penstock.protocol.text_files import FileError, read_text, read_toml
+lazy from penstock import cli
+lazy from penstock.cli.mirror.mirror import EXIT_REPLACED
+lazy from penstock.node.founding import disk, waiting
 
 TEMPLATE = Path("/etc/penstock/node.toml")
 FOLDER = Path("/run/penstock")
@@ -94,8 +97,6 @@ def non_voters(text: str) -> dict[int, Address]:
 
 def prepare_disk(path: Path) -> None:
     """Format the disk of the node with this configuration, unless it has data. This may wait for the other nodes."""
-    from penstock.node.founding import disk, waiting  # noqa: PLC0415  a check of health has no time for it
-
     settings, until = read_toml(path), os.environ.get("PENSTOCK_NEW_CLUSTER_UNTIL", "")
     data_dir = Path(settings["data_dir"])
 
@@ -165,9 +166,6 @@ def mirror(options: list[str]) -> int:
     If it exited, Kubernetes would restart it and it would retake the topics.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # a container's first process ignores SIGTERM by default
-    from penstock import cli  # noqa: PLC0415  a check of health has no time for it
-    from penstock.cli.mirror.mirror import EXIT_REPLACED  # noqa: PLC0415  the same
-
     code = cli.run(["mirror", "run", *options])
     if code == EXIT_REPLACED:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # its event loop has removed the handler

@@ -7,14 +7,12 @@ address, and it logs the bytes of passwords.
 
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from penstock._extras import install_command
 from penstock.mirror.errors import MirrorError
 from penstock.mirror.kafka.properties_file import PropertiesFile
-
-if TYPE_CHECKING:
-    from penstock.mirror.kafka.source import KafkaSource
+lazy from penstock.mirror.kafka.settings import read_settings
+lazy from penstock.mirror.kafka.source import KafkaSource
 
 
 async def open_kafka_source(
@@ -28,7 +26,4 @@ async def open_kafka_source(
     """
     if find_spec("kafka") is None or find_spec("cryptography") is None:
         raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")
-    from penstock.mirror.kafka.settings import read_settings  # noqa: PLC0415  it needs the extra
-    from penstock.mirror.kafka.source import KafkaSource  # noqa: PLC0415  it needs the extra
-
     return await KafkaSource.open(read_settings(bootstrap, properties), unverified=unverified)

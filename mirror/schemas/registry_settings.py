@@ -11,6 +11,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from penstock._extras import install_command
 from penstock.mirror.errors import MirrorError
+lazy from penstock.mirror.kafka.tls import broker_context
 
 MAX_REGISTRY_ADDRESSES = 20
 URL_PROPERTY = "schema.registry.url"
@@ -105,8 +106,6 @@ def _ssl_context(own: Mapping[str, str]) -> ssl.SSLContext | None:
         return None
     if find_spec("cryptography") is None:
         raise MirrorError(f"{_PREFIX}ssl.* needs a library that is not installed: {install_command('kafka')}")
-    from penstock.mirror.kafka.tls import broker_context  # noqa: PLC0415  it needs the extra
-
     try:
         return broker_context(own)
     except ValueError as error:

@@ -20,6 +20,9 @@ from penstock.node.requests.offset_lookup import LocalOffsetLookup
 from penstock.node.schemas.registrar import SchemaRegistrar
 from penstock.node.services.rpc.server import GrpcListener, ListenError
 from penstock.node.settings.config import Endpoint, NodeConfig, listener_key
+lazy from penstock.node.listeners.console_port import console_listener
+lazy from penstock.node.listeners.metrics.exporter import MetricsDependencies, MetricsListener
+lazy from penstock.node.schemas.rest.listener import SchemaRegistryListener
 
 CLIENT_STOP_GRACE_S = 1.0
 
@@ -135,8 +138,6 @@ def _kafka(node: NodeContext, parts: Subsystems, servers: GrpcServers) -> KafkaL
 
 def _schemas(node: NodeContext, parts: Subsystems, address: Endpoint, schemas: SchemaRegistrar) -> ClientListener:
     """Return the listener for the schema registry's HTTP API."""
-    from penstock.node.schemas.rest.listener import SchemaRegistryListener  # noqa: PLC0415  most nodes need no HTTP
-
     guard, quotas, site = parts.access.guard, parts.records.quotas, OriginPolicy.on_loopback(node.config, address)
     return SchemaRegistryListener(schemas, address, node.tls, guard, quotas, node.budget, site=site)
 
@@ -145,15 +146,11 @@ def _console(
     node: NodeContext, parts: Subsystems, servers: GrpcServers, address: Endpoint, stack: contextlib.AsyncExitStack
 ) -> ClientListener:
     """Return the listener for the web console."""
-    from penstock.node.listeners.console_port import console_listener  # noqa: PLC0415  as above
-
     return console_listener(node, parts, servers, address, stack)
 
 
 def _metrics(node: NodeContext, parts: Subsystems, address: Endpoint) -> ClientListener:
     """Return the listener for metrics and health."""
-    from penstock.node.listeners.metrics.exporter import MetricsDependencies, MetricsListener  # noqa: PLC0415  as above
-
     dependencies = MetricsDependencies(
         config=node.config,
         cluster_id=parts.storage.store.identity.cluster_id,

@@ -1,13 +1,11 @@
 """Answers health probes while a node works on its store and has no listeners."""
 
 import logging
-from typing import TYPE_CHECKING
 
 from penstock.node.network.tls.credentials import CertificateFileError, ClientListenerTls
 from penstock.node.settings.config import NodeConfig
-
-if TYPE_CHECKING:
-    from penstock.node.network.http_server import HttpListener
+lazy from penstock.node.network.http_server import HttpListener
+lazy from penstock.node.parts.health_port import not_ready_listener
 
 _log = logging.getLogger(__name__)
 STOP_GRACE_S = 1.0
@@ -31,8 +29,6 @@ class ProbeResponder:
         address, tls = self._config.metrics_listen, self._config.tls
         if address is None:
             return
-        from penstock.node.parts.health_port import not_ready_listener  # noqa: PLC0415  most nodes need no HTTP
-
         try:
             listener = not_ready_listener(work, address, None if tls is None else ClientListenerTls(tls))
             await listener.start()

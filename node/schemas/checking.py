@@ -22,6 +22,7 @@ from penstock.node.schemas.formats import NAMES, format_of
 from penstock.protocol.compression import compress, decompress
 from penstock.protocol.limits import MAX_SCHEMA_BYTES
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
+lazy from penstock.node.schemas.protobuf import ProtobufFormat
 
 _LENGTH = struct.Struct(">I")
 
@@ -112,8 +113,6 @@ class SchemaCheckWorker:
 
 def _serialized(parsed: ParsedSchema) -> str:
     """Return a Protobuf schema as a FileDescriptorProto in base64."""
-    from penstock.node.schemas.protobuf import ProtobufFormat  # noqa: PLC0415  as in `formats`
-
     return ProtobufFormat().serialized(parsed)
 
 

@@ -8,28 +8,14 @@ import sys
 from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
-from functools import cache
-from types import ModuleType
-from typing import TYPE_CHECKING
 
 from penstock.storage.keys.policy import BUSY_RATIO, first_to_merge
 from penstock.storage.keys.runs import Coverage, matches, take
+lazy from penstock.storage.keys import arrays  # numpy takes a tenth of a second to import
 
 UNSORTED_ENTRIES = 1024
 CHUNK_ENTRIES = 40_000
 """Chunks are merged up to this size, which takes about a millisecond."""
-
-if TYPE_CHECKING:
-    from penstock.storage.keys import arrays
-
-
-@cache
-def load_arrays() -> ModuleType:
-    """Import numpy, which takes a tenth of a second, and so belongs in a thread. It must precede the first entry."""
-    global arrays  # noqa: PLW0603  Python 3.14 has no lazy imports
-    from penstock.storage.keys import arrays  # noqa: PLC0415  see above
-
-    return arrays
 
 
 class Chunk:

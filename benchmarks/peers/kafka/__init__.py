@@ -38,6 +38,7 @@ full form, share groups get a warm-up of their own before their first workload.
 from benchmarks.peers.kafka.brokers import KafkaSystem
 from benchmarks.peers.kafka.config import SYNCED
 from benchmarks.system import Driver, System
+lazy from benchmarks.peers.kafka.client import KafkaDriver
 
 
 def system(name: str) -> System:
@@ -47,8 +48,6 @@ def system(name: str) -> System:
 
 def driver(name: str) -> Driver:
     """Return the client, which is the same for both names. Raises KeyError for an unknown name."""
-    from benchmarks.peers.kafka.client import KafkaDriver  # noqa: PLC0415  the client may not be installed
-
     if name not in SYNCED:
         raise KeyError(name)
     return KafkaDriver()

@@ -20,6 +20,8 @@ from benchmarks.system import System
 from benchmarks.warmth import WarmUp
 from benchmarks.workloads import Workload
 from penstock.client.local.ports import free_ports
+lazy from benchmarks.peers.kafka import warming
+lazy from benchmarks.peers.kafka.topics import Administrator
 
 BROKERS = 3
 LOG4J = jars.HERE / "log4j2.properties"
@@ -57,8 +59,6 @@ class Brokers:
 
     def launch(self) -> None:
         """Start the brokers that do not run, and wait until all are ready. Raises RuntimeError, TimeoutError."""
-        from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
-
         for node in self._nodes:
             if node.name not in self._processes:
                 self._processes[node.name] = self._spawn(node, config.MAIN, [str(_properties_path(node))])
@@ -153,16 +153,11 @@ class KafkaSystem(System):
 
     def warm_up(self) -> WarmUp:
         """Put load on the brokers until their latency is steady."""
-        from benchmarks.peers.kafka import warming  # noqa: PLC0415  the client may not be installed
-
         self._owes_share_warm_up = True
         return warming.warm_up(self.bootstrap)
 
     def create(self, workload: Workload) -> None:
         """Create the topic. It and the internal topics are flushed as this system's name says."""
-        from benchmarks.peers.kafka import warming  # noqa: PLC0415  the client may not be installed
-        from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
-
         if workload.kind == "queue" and self._owes_share_warm_up:
             self._owes_share_warm_up = False
             warming.warm_up_share_groups(self.bootstrap, self.create)
@@ -175,8 +170,6 @@ class KafkaSystem(System):
 
     def restart(self) -> None:
         """Restart the brokers on their data, and restore the leaders of all topics."""
-        from benchmarks.peers.kafka.topics import Administrator  # noqa: PLC0415  the client may not be installed
-
         try:
             self._brokers.end_in_order()
             self._brokers.launch()
@@ -197,8 +190,6 @@ class KafkaSystem(System):
         self._brokers.kill()
 
     def _run_in(self) -> None:
-        from benchmarks.peers.kafka import warming  # noqa: PLC0415  the client may not be installed
-
         for topic in warming.TOPICS:
             if topic not in self._workloads:
                 self.create(topic)

@@ -8,6 +8,8 @@ import stat
 from collections.abc import Buffer, Iterable, Iterator
 from pathlib import Path
 
+lazy from xopen import xopen
+
 from penstock.client.text.entries import MAX_ENTRY_BYTES, InputError, InputProgress, InputRecord
 
 CHUNK_BYTES = 1 << 20
@@ -27,8 +29,6 @@ def unpacked(path: Path | None, progress: InputProgress) -> Iterator[bytes]:
 
     Decompressors work in blocks, so the last of them waits for more input, and is lost with an error.
     """
-    from xopen import xopen  # noqa: PLC0415  it loads all decompressors, which other commands do not need
-
     with _opened(path, progress) as file:
         try:
             with xopen(file, "rb", threads=0) as content:

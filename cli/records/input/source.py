@@ -13,7 +13,6 @@ from enum import StrEnum
 from itertools import chain
 from pathlib import Path
 
-from penstock._start import __lazy_modules__  # noqa: F401  Python reads it
 from penstock.cli.records.input import by_line, csv_rows, json_objects
 from penstock.cli.records.input.csv_rows import SEPARATORS, column_index
 from penstock.cli.records.input.files import chunks_of, unpacked, whole

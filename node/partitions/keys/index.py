@@ -13,6 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Protocol
 
 from penstock.node.partitions.replication.shell import ReplicaShell
@@ -28,7 +29,6 @@ from penstock.storage.keys.batch_keys import records_data
 from penstock.storage.keys.entries import KeyEntries, KeySearch
 from penstock.storage.keys.policy import IndexLimits, longest_chain, may_be_of_log
 from penstock.storage.keys.runs import DamagedRunError, LogVersion, NotCachedError, Run, RunFiles
-from penstock.storage.keys.table import load_arrays
 from penstock.storage.types import NO_EPOCH
 from penstock.storage.writes import Compact, MoveStart, Repair, ResetLog, Truncate, Write
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
@@ -462,7 +462,7 @@ async def _find(search: KeySearch, keys: Sequence[bytes]) -> list[list[int]]:
 
 def _read_heads(files: RunFiles, log: Log) -> tuple[LogVersion, list[str], list[Run]]:
     """Return the log's version, the names of all files of its index, and the runs among them. Runs in a thread."""
-    load_arrays()
+    import_module("penstock.storage.keys.arrays")  # here, or its first use would hold up the event loop
     row = log.look(lambda snapshot: snapshot.row)
     sizes, runs = files.folder.sizes(log.key), []
     for name, size_bytes in sizes.items():

@@ -26,8 +26,9 @@ from penstock.storage.keys.entries import KeyEntries
 from penstock.storage.keys.folder import UNFINISHED, KeyFolder
 from penstock.storage.keys.policy import BUSY_RATIO, QUIET_RATIO, IndexLimits, first_to_merge
 from penstock.storage.keys.runs import PAGE_BYTES, Coverage, DamagedRunError, LogVersion, Run, RunFiles, RunHead
-from penstock.storage.keys.table import UNSORTED_ENTRIES, load_arrays
+from penstock.storage.keys.table import UNSORTED_ENTRIES
 from penstock.storage.types import NO_EPOCH
+lazy from penstock.storage.keys import arrays
 
 LOG = logging.getLogger(__name__)
 
@@ -301,7 +302,7 @@ class KeyIndexer:
             if not self._is_full(entries) or not self._may_write(index, entries):
                 continue
             table = entries.seal()
-            write = partial(load_arrays().write_run, parts=table.pages())
+            write = partial(arrays.write_run, parts=table.pages())
             if run := await self._write(index, entries, table.coverage, table.entries, write):
                 entries.put_flushed(run)
                 self._upkeep[index].saved_ms = _now_ms()
@@ -338,7 +339,7 @@ class KeyIndexer:
             coverage = coverage._replace(start=index.partition.log_start_offset, start_epoch=NO_EPOCH)
         self._merging.update(runs)
         try:
-            merged = await self._write(index, entries, coverage, count, partial(load_arrays().merge_runs, runs=runs))
+            merged = await self._write(index, entries, coverage, count, partial(arrays.merge_runs, runs=runs))
         finally:
             self._merging.difference_update(runs)
         if merged is not None:

@@ -5,7 +5,9 @@ from functools import cache, partial
 from penstock import _system
 from penstock.protocol.compiled import check_wanted
 from penstock.protocol.http2.session import Events, NewSession, ServerSession, SessionLimits
+lazy from penstock.protocol.http2 import compiled_session  # it is optional
 lazy from penstock.protocol.http2.h2_server_session import H2ServerSession
+lazy from penstock.protocol.http2.h2_session import H2Session
 
 ABI_VERSION = 14
 """The version of libnghttp2's binary interface that nghttp2_abi.h describes."""
@@ -19,7 +21,7 @@ def load_nghttp2() -> str:
     """Load the library, unless that was done, and return its version. Raises MissingLibraryError."""
     try:
         check_wanted()
-        from penstock.protocol.http2.compiled_session import load  # noqa: PLC0415  it is optional
+        load = compiled_session.load
     except ImportError as error:
         raise MissingLibraryError(f"Penstock runs without its compiled modules ({error})") from error
     problems = []
@@ -33,8 +35,6 @@ def load_nghttp2() -> str:
 
 def nghttp2_session(events: Events, limits: SessionLimits, *, is_server: bool = False) -> ServerSession:
     """Make a session of libnghttp2. `load_nghttp2` must have succeeded."""
-    from penstock.protocol.http2 import compiled_session  # noqa: PLC0415  it is optional
-
     return compiled_session.Session(events, is_server, limits)
 
 
@@ -44,8 +44,6 @@ def client_sessions() -> NewSession:
     try:
         load_nghttp2()
     except MissingLibraryError:
-        from penstock.protocol.http2.h2_session import H2Session  # noqa: PLC0415  its import takes time
-
         return H2Session
     return nghttp2_session
 
