@@ -68,7 +68,7 @@ async def test_an_append_that_reaches_no_node_has_had_no_effect() -> None:
 def test_the_blocking_client_has_the_same_arguments_and_docstrings() -> None:
     for name in ("__init__", "get", "get_many", "history", "append"):
         there, here = getattr(KeyedTopic, name), getattr(blocking.KeyedTopic, name)
-        assert inspect.signature(here).parameters == inspect.signature(there).parameters
+        assert str(inspect.signature(here)) == str(inspect.signature(there))  # each class has its own V and K
         assert here.__doc__ == there.__doc__
 
 
