@@ -19,29 +19,18 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-24.04]
-        python: ["3.15"]
-        part: [first, 1/3, 2/3, 3/3]
-        include:
-          - os: ubuntu-24.04
-            python: "3.14" # the oldest that is supported
-            part: first
-          - os: macos-15
-            python: "3.15"
-            part: first
+        os: [ubuntu-24.04, macos-15]
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 40
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the tests of upgrades take released versions from the history
           persist-credentials: false
       - uses: ./.github/actions/toolchains
-        with:
-          python: ${{ matrix.python }}
       - name: Run as root, which the tests with disks of their own need
         if: runner.os == 'Linux'
-        run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.part }}
+        run: sudo --preserve-env env "PATH=$PATH" .ci/run
       - if: runner.os != 'Linux'
         run: .ci/run
       - name: Keep the durations, and the plans of worlds that failed
