@@ -7,6 +7,7 @@ the program has configured a tracer provider.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from importlib.util import find_spec
 from typing import Any, Self
 
 lazy from opentelemetry import context, propagate, trace
@@ -29,11 +30,10 @@ def links(records: Iterable[Record[Any, Any]]) -> list[Link]:
 
 
 def _api() -> Any:
-    try:
-        return trace
-    except ImportError as error:
+    if find_spec("opentelemetry") is None or find_spec("opentelemetry.trace") is None:
         problem = f"tracing needs opentelemetry-api, which is not installed: {install_command('tracing')}"
-        raise ImportError(problem, name="opentelemetry") from error
+        raise ImportError(problem, name="opentelemetry")
+    return trace
 
 
 class RecordTracer:

@@ -4,8 +4,8 @@ import sys
 
 from penstock import __version__
 from penstock._build import with_commit
-from penstock._start import begin_loading, end_loading
 lazy from penstock import cli
+lazy from penstock._start import begin_loading, end_loading
 
 
 def main() -> None:

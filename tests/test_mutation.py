@@ -11,6 +11,7 @@ import importlib
 import inspect
 import re
 import textwrap
+from annotationlib import Format
 from functools import cache
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -74,7 +75,7 @@ def attributes_of(kind):
     """Return the names that the instances of a class have: its own, and those that its methods assign."""
     names = set(dir(kind))
     for base in kind.__mro__:
-        names |= set(inspect.get_annotations(base))
+        names |= set(inspect.get_annotations(base, format=Format.STRING))
         if base.__module__.startswith(("penstock", "tests", "pysyncobj")):
             assigned = re.findall(r"\bself\.(\w+)", source_of(base))
             names |= {f"_{base.__name__}{name}" if name.startswith("__") else name for name in assigned}
@@ -112,11 +113,11 @@ def misfit_of_signature(intact, broken):
     """Yield a complaint if a function cannot be called with the arguments of the one that it replaces."""
     if not (inspect.isfunction(intact) and inspect.isfunction(broken)):
         return
-    parameters = inspect.signature(intact).parameters.values()
+    parameters = inspect.signature(intact, annotation_format=Format.STRING).parameters.values()
     positional = [one for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
     keywords = {one.name: None for one in parameters if one.kind is one.KEYWORD_ONLY}
     try:
-        inspect.signature(broken).bind(*positional, **keywords)
+        inspect.signature(broken, annotation_format=Format.STRING).bind(*positional, **keywords)
     except TypeError as error:
         yield f"{broken.__qualname__} does not fit {intact.__qualname__}: {error}"
 

@@ -68,7 +68,7 @@ async def test_an_append_that_reaches_no_node_has_had_no_effect() -> None:
 def test_the_blocking_client_has_the_same_arguments_and_docstrings() -> None:
     for name in ("__init__", "get", "get_many", "history", "append"):
         there, here = getattr(KeyedTopic, name), getattr(blocking.KeyedTopic, name)
-        assert str(inspect.signature(here)) == str(inspect.signature(there))  # each class has its own V and K
+        assert repr(inspect.signature(here).parameters) == repr(inspect.signature(there).parameters)  # V and K differ
         assert here.__doc__ == there.__doc__
 
 

@@ -102,7 +102,7 @@ def test_a_key_may_have_a_password(folder: Path, form: PrivateFormat) -> None:
 
 def test_a_password_says_which_library_it_needs(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     locked = lock(folder)
-    monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
+    monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(InvalidRequestError, match="pip install cryptography"):
         tls(folder / "ca.pem", locked, key_password="s3cret ä")
 
