@@ -8,6 +8,7 @@ import json
 import os
 import pty
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -24,6 +25,7 @@ from penstock.client import blocking
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import ClusterPlan, make_plan
 from penstock.client.local.ports import free_ports
+from tests import forks
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.refusing import REFUSING
@@ -35,7 +37,7 @@ pytestmark = pytest.mark.long
 
 FOLDER = Path(__file__).with_name("programs")
 SHARED = ("cases.py", "cases.sh", "jobs.py")
-COMMANDS = {"penstock": "penstock.__main__", "penstockd": "penstock.node.main"}
+COMMANDS = {"penstock": "penstock", "penstockd": "penstock.node.main"}
 TIMEOUT_S = 300
 AT_ONCE = 4
 """More programs overload the nodes of a busy machine, so that their calls time out."""
@@ -91,9 +93,8 @@ def check(programs: Sequence[Program], cluster: DevCluster, folder: Path, code: 
     """Run the programs with a release's code, or with today's."""
     (folder / "bin").mkdir()
     for name, module in COMMANDS.items():
-        (command := folder / "bin" / name).write_text(
-            f'#!/bin/sh\nexec "{sys.executable}" -Pc "from {module} import main; main()" "$@"\n'
-        )
+        program = [sys.executable, "-Pm", module] if code else forks.program(module)
+        (command := folder / "bin" / name).write_text(f'#!/bin/sh\nexec {shlex.join(program)} "$@"\n')
         command.chmod(0o755)
     environment = os.environ | {"PENSTOCK_BOOTSTRAP": ",".join(node.client for node in cluster.plan.nodes)}
     environment |= {"KAFKA_BOOTSTRAP": cluster.bootstrap, "NOWHERE": REFUSING}
