@@ -2,7 +2,9 @@
 
 import contextlib
 import io
+import os
 import subprocess
+import sys
 import tarfile
 import tempfile
 from pathlib import Path
@@ -23,6 +25,9 @@ def unpack_code(release: str) -> Path:
             files.extractall(unpacked := Path(scratch, release), filter="data")
             with contextlib.suppress(OSError):  # another process has been faster
                 unpacked.rename(code)
+        # Otherwise the three nodes of the first cluster would each compile the same modules.
+        command = [sys.executable, "-Pc", "import penstock.node.main, penstock.node.broker"]
+        subprocess.run(command, env=os.environ | {"PYTHONPATH": str(code)}, check=True)
     return code.resolve(strict=True)
 
 
