@@ -7,11 +7,14 @@ from typing import Any
 
 import typer
 
+from penstock import __version__
+
 type Commands = dict[str, dict[str, str]]
 """Command, then option or argument (by its place), then what it takes."""
 
 PROGRAMS = {
-    "penstock": "penstock.cli",
+    # defaults.py also runs with the latest release's code.
+    "penstock": "penstock.client.cli" if __version__.startswith("0.22.") else "penstock.cli",
     "penstockd": "penstock.node.main",
     "penstock-chaos": "penstock.chaos.cli",
 }
