@@ -16,6 +16,7 @@ import functools
 import inspect
 import logging
 import os
+from concurrent.futures import Executor, Future
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest import mock
@@ -25,6 +26,7 @@ import grpc
 from penstock import _system
 from penstock.backup.locations.folder_store import FolderObjectStore
 from penstock.client.clock import SystemClock
+from penstock.client.consumer.processing import handler_run
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.node.settings.config import NodeLimits
 from tests.simulation.cluster import clocks, machine
@@ -93,6 +95,22 @@ class _World(World):
 
     def _machine(self, node_id):
         return _Machine(self, node_id)
+
+
+class _HandlerThreads(Executor):
+    """Runs plain handlers as the simulation runs all work of threads: a little later, and in one piece."""
+
+    def submit(self, work, /, *arguments):
+        def run():
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(work(*arguments))
+                except Exception as error:  # noqa: BLE001  it goes to whoever awaits
+                    future.set_exception(error)
+
+        future = Future()
+        asyncio.get_running_loop().run_in_executor(None, run)
+        return future
 
 
 class SimulatedCluster:
@@ -255,6 +273,7 @@ class SimulatedCluster:
             # The files of a backup get the virtual time instead of a sync, and no read has a thread of its own.
             (_system, "sync_file", lambda descriptor: os.utime(descriptor, (self.time(), self.time()))),
             (FolderObjectStore, "read_range", lambda *given, **_: read_range(*given, retries=True)),
+            (handler_run, "handler_threads", lambda *_, **__: _HandlerThreads()),
             # Other worlds turn some batches into Kafka's, and repeat calls of the controller.
             (machine, "take_from_kafka_too", lambda _: None),
             (machine, "has_late_calls", lambda _: False),

@@ -4,7 +4,6 @@ import asyncio
 import signal
 import sys
 import threading
-import time
 
 import pytest
 
@@ -211,15 +210,16 @@ class Unusual(BaseException):
 
 
 @pytest.mark.parametrize("stage", ["handle", "parse", "unusual"])
-async def test_without_a_policy_a_failed_job_is_logged_and_waits_and_the_worker_goes_on(node, caplog, stage):
-    async with raw_queue(node) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_without_a_policy_a_failed_job_is_logged_and_waits_and_the_worker_goes_on(cluster, caplog, stage):
+    async with raw_queue(cluster) as queue, worker(queue) as consumer:
         await queue.send(b"bad", b"good")
 
         def fail(job):
             if job.value == b"bad":
                 raise (Unusual if stage == "unusual" else ConnectionError)("no mail server")
 
-        began_ms = 1000 * time.time()
+        began_ms = 1000 * cluster.time()
         handler, options = (nothing, {"parse": fail}) if stage == "parse" else (fail, {})
         await process_until(queue, consumer, handler, {"done": 1, "delayed": 1}, **options)
         assert (await open_jobs(queue))[0].due_ms >= began_ms + 9_999
@@ -269,8 +269,9 @@ async def test_a_worker_ends_when_most_of_its_threads_hang(node, threads):
         await queue.until(given_up=2)
 
 
-async def test_the_former_name_of_the_limit_still_sets_it(node):
-    async with raw_queue(node, max_deliveries=1) as queue:
+@simulated(nodes=1)
+async def test_the_former_name_of_the_limit_still_sets_it(cluster):
+    async with raw_queue(cluster, max_deliveries=1) as queue:
         await queue.send(b"hangs")
         async with worker(queue, lease_ms=1000, max_poll_interval_ms=100) as consumer:
             await process_until(queue, consumer, lambda job: asyncio.Event().wait(), {"given_up": 1})

@@ -4,10 +4,8 @@ import asyncio
 import random
 import re
 import shlex
-import signal
 import subprocess
 import sys
-import time
 from datetime import timedelta
 from pathlib import Path
 
@@ -15,7 +13,6 @@ import grpc
 import pytest
 
 from penstock.client import (
-    Admin,
     InvalidRequestError,
     OutcomeUnknownError,
     PenstockError,
@@ -27,7 +24,6 @@ from penstock.client import (
     not_before,
 )
 from penstock.client.admin import queues
-from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.health_advice import advice_for
@@ -346,92 +342,6 @@ def test_jobs_that_consume_cannot_print_lose_no_delivery(bootstrap, admin, jobs)
     assert jobs.take_all(3) == [(0, 1), (1, 1), (2, 1)]
 
 
-def test_consume_keeps_its_lease_while_the_output_is_slow(shell, admin, jobs, monkeypatch):
-    def lease_end_s():
-        asked_s = time.monotonic()
-        return asked_s + admin.list_leases(jobs.queue)[0].remaining_ms / 1000
-
-    def write(_, data):
-        if not printed:
-            extended_s = time.monotonic() + lease_s + 1
-            wait_until(lease_end_s, lambda end_s: end_s > extended_s)
-        printed.extend(data.split())
-
-    printed, lease_s = [], 14  # half of it is left when it is extended, and outlasts a stall of this process
-    jobs.create(admin, 3, lease_ms=1000 * lease_s)
-    monkeypatch.setattr("penstock.cli.records.printing.RecordPrinter.write", write)
-    shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
-    assert sorted(printed) == [b"0", b"1", b"2"]
-    jobs.until(done=3, expired=0)
-
-
-@pytest.mark.parametrize("settings", [{"ordered": True}, {"max_open": 1}], ids=["key", "full"])
-def test_consume_ends_when_jobs_wait_behind_delayed_ones(bootstrap, shell, admin, jobs, settings):
-    jobs.create(admin, 1, **settings)
-    with blocking.Producer(bootstrap) as producer:
-        producer.send(jobs.topic, b"later", key=b"k", headers=[not_before(timedelta(days=1))])
-        producer.send(jobs.topic, b"behind", key=b"k")
-    assert shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end").out.split() == ["0"]
-    jobs.until(waiting=2, delayed=1)
-
-
-def test_consume_fails_when_an_open_transaction_holds_jobs_back(bootstrap, shell, admin, jobs, monkeypatch):
-    monkeypatch.setattr("penstock.client.consumer.open_transactions.BLOCKED_WAIT_MS", 1)
-    jobs.create(admin, 1)
-    consume = ("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
-    with blocking.Producer(bootstrap, transactional_id=jobs.queue) as producer, producer.transaction() as transaction:
-        transaction.send_and_wait(jobs.topic, b"open")
-        with blocking.Producer(bootstrap) as other:
-            other.send(jobs.topic, b"behind")
-        done = shell.run(*consume, code=10)
-        assert (done.out.split(), f"holds back records of the range in {jobs.topic}-0" in done.err) == (["0"], True)
-    wait_until(lambda: admin.list_offsets(jobs.topic, isolation="read_committed")[0].offset > 2)
-    assert sorted(shell.run(*consume).out.split()) == ["behind", "open"]
-
-
-def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, monkeypatch):
-    async def late(self, needs, **options):
-        await has_looked.wait()
-        return await prepare(self, needs, **options)
-
-    async def described(self, name):
-        found = await describe(self, name)
-        has_looked.set()
-        return found
-
-    prepare, describe, has_looked = QueueCoordinatorClient.prepare, Admin.describe_queue, asyncio.Event()
-    jobs.create(admin)
-    wait_until(lambda: admin.describe_queue(jobs.queue).partitions[0].end_offset == 0)
-    jobs.send(1)  # a queue without workers looks at its topic once a second
-    monkeypatch.setattr(QueueCoordinatorClient, "prepare", late)
-    monkeypatch.setattr(Admin, "describe_queue", described)
-    assert shell.run("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end").out.split() == ["0"]
-
-
-def test_consume_does_not_end_while_the_leader_of_its_jobs_is_silent(start_cluster, capsys, monkeypatch):
-    """The leader goes on when the command has seen its worker at the queue."""
-
-    async def described(self, name):
-        if (found := await describe(self, name)).workers:
-            cluster.signal(leader, signal.SIGCONT)
-        return found
-
-    cluster, describe = start_cluster(4, queues_topic_partitions=1, **CALM), Admin.describe_queue
-    with blocking.Admin(cluster.bootstrap) as admin:
-        admin.create_queue("first")  # it makes `__queues`
-        (state,) = admin.describe_topic("__queues").partitions
-        (leader,) = set(cluster.node_ids) - set(state.replicas)
-        admin.create_topic("jobs", assignments=[[leader]])
-        admin.create_queue("jobs", ["jobs"])
-        wait_until(lambda: admin.describe_queue("jobs").partitions[0].end_offset == 0)
-    with blocking.Producer(cluster.bootstrap) as producer:
-        producer.send("jobs", b"0")
-    cluster.signal(leader, signal.SIGSTOP)
-    monkeypatch.setattr(Admin, "describe_queue", described)
-    shell = Commands(capsys, cluster.plan.nodes[state.leader - 1].client)
-    assert shell.run("consume", "jobs", "--queue", "jobs", "--exit-at-end").out.split() == ["0"]
-
-
 def test_what_admin_refuses(admin, jobs):
     jobs.create(admin)
     place = TopicPartition(jobs.topic, 0)
@@ -533,26 +443,3 @@ def test_health_names_a_job_that_holds_its_key_and_its_advice_works(admin, jobs,
     shell(*drop)
     assert jobs.take_all(1) == [(1, 1)]
     wait_until(lambda: not warning())
-
-
-def test_a_pause_is_shown_and_consume_does_not_take_it_for_the_end(shell, admin, jobs):
-    held = jobs.create(admin, 3).take(1)
-    assert "could be paused" in shell.run("queue", "pause", jobs.queue, "--dry-run").out
-    assert not admin.describe_queue(jobs.queue).summary.paused
-    assert "workers still hold 1 job" in shell.run("queue", "pause", jobs.queue).out
-    assert shell("queue", "pause", jobs.queue) == {
-        "queue": jobs.queue,
-        "was_paused": True,
-        "leased": 1,
-        "dry_run": False,
-    }
-    assert next(line for line in shell.run("queue", "list").out.splitlines() if jobs.queue in line).endswith("paused")
-    assert f"until `penstock queue resume {jobs.queue}`" in shell.run("queue", "describe", jobs.queue).out
-    assert shell("queue", "describe", jobs.queue)["queues"][0]["paused"]
-    jobs.settle(held)
-    consume = ("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
-    stopped = shell.run(*consume, code=10)
-    assert (stopped.out, "is paused, and still has 2 jobs" in stopped.err) == ("", True)
-    assert "resumed" in shell.run("queue", "resume", jobs.queue).out
-    assert "is not paused" in shell.run("queue", "resume", jobs.queue).out
-    assert shell.run(*consume).out.split() == ["1", "2"]

@@ -1,4 +1,4 @@
-"""On real nodes: each job and listener has its own context, and a job that is given up is logged as an error."""
+"""Each job and listener has its own context, and a job that is given up is logged as an error."""
 
 import asyncio
 import json
@@ -14,6 +14,7 @@ from tests.client.test_docs import FORKING
 from tests.client.test_log_handlers import PROJECT
 from tests.cluster.queues.queueing import raw_queue
 from tests.cluster.queues.test_queue_workers import numbers, process_until, worker
+from tests.simulation.scripted import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -99,8 +100,9 @@ async def test_the_manuals_worker_renews_djangos_connections(calm_cluster, tmp_p
 
 
 @pytest.mark.parametrize("how", ["last delivery", "letter", "skip", "stop", "timeout", "give_up", "again"])
-async def test_a_job_that_is_given_up_is_one_error(calm_cluster, caplog, how):
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_a_job_that_is_given_up_is_one_error(cluster, caplog, how):
+    async with raw_queue(cluster, max_deliveries=1) as queue, worker(queue) as consumer:
         await queue.send(b"bad")
 
         async def handle(job):
@@ -120,9 +122,10 @@ async def test_a_job_that_is_given_up_is_one_error(calm_cluster, caplog, how):
     assert [f"{queue.topic}-0 offset 0" in text for text in errors(caplog)] == [True]
 
 
-async def test_a_last_lease_that_runs_out_is_an_error(calm_cluster, caplog):
+@simulated(nodes=1)
+async def test_a_last_lease_that_runs_out_is_an_error(cluster, caplog):
     briefly = {"lease_ms": 1000, "auto_extend_ms": 1}
-    async with raw_queue(calm_cluster, max_deliveries=1) as queue, worker(queue, **briefly) as consumer:
+    async with raw_queue(cluster, max_deliveries=1) as queue, worker(queue, **briefly) as consumer:
         await queue.send(b"slow")
         polling = asyncio.create_task(anext(consumer))
         await until(lambda: errors(caplog))

@@ -11,6 +11,7 @@ from penstock.client.consumer.processing import policies, queue_run
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_bad_jobs import open_jobs, threads  # noqa: F401 - a fixture
 from tests.cluster.queues.test_queue_workers import numbers, process_until, worker
+from tests.simulation.scripted import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -27,8 +28,9 @@ def fail(_):
 
 @pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("stage", ["handle", "parse"])
-async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, stage):
-    async with raw_queue(node, letters=False) as queue, worker(queue) as consumer, Admin(node.bootstrap) as admin:
+@simulated(nodes=1)
+async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(cluster, stage):
+    async with raw_queue(cluster, letters=False) as queue, worker(queue) as consumer, Admin(cluster.bootstrap) as admin:
         await queue.send(*numbers(3))
         handler, options = (id, {"parse": fail}) if stage == "parse" else (fail, {})
         statistics = await process_until(queue, consumer, handler, {"given_up": 3, "open": 0}, **options)
@@ -49,8 +51,9 @@ async def test_after_an_outage_of_any_length_one_retry_has_all_jobs_done(node, s
     ],
     ids=str,
 )
-async def test_a_retry_without_an_end_makes_dead_letters_and_the_worker_goes_on(node, named, attempts, settings):
-    async with raw_queue(node, letters=False, **settings) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_a_retry_without_an_end_makes_dead_letters_and_the_worker_goes_on(cluster, named, attempts, settings):
+    async with raw_queue(cluster, letters=False, **settings) as queue, worker(queue) as consumer:
         await queue.send(b"bad", b"good", key=b"ada")
         policy, counts = Retry(backoff_ms=1, **named), {"given_up": 1, "done": 1}
         statistics = await process_until(queue, consumer, lambda job: 1 / job.offset, counts, on_failure=policy)
@@ -59,19 +62,20 @@ async def test_a_retry_without_an_end_makes_dead_letters_and_the_worker_goes_on(
 
 @pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("policy", [None, Retry(backoff_ms=0)])
-async def test_a_job_that_holds_its_key_is_not_said_to_be_given_up(node, caplog, policy):
+@simulated(nodes=1)
+async def test_a_job_that_holds_its_key_is_not_said_to_be_given_up(cluster, caplog, policy):
     def handle(job):
         seen.append(job.value)
         if len(seen) <= 5:
             fail(job)
 
     seen = []
-    async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
+    async with raw_queue(cluster, letters=False, ordered=True) as queue, worker(queue) as consumer:
         await queue.send(b"old", b"new", key=b"ada")
         counts = {"done": 2, "given_up": 0}
         running = asyncio.create_task(process_until(queue, consumer, handle, counts, on_failure=policy))
         await until(lambda: len(seen) >= 5)
-        async with Admin(node.bootstrap) as admin:  # the queue delays the sixth attempt
+        async with Admin(cluster.bootstrap) as admin:  # the queue delays the sixth attempt
             await consumer.commit()
             await admin.change_jobs(queue.name, "retry", [QueueOffset(queue.topic, 0, 0)])
         statistics = await running
@@ -80,8 +84,9 @@ async def test_a_job_that_holds_its_key_is_not_said_to_be_given_up(node, caplog,
 
 
 @pytest.mark.usefixtures("short_waits")
-async def test_named_attempts_end_a_job_that_holds_its_key_and_stops_each_worker(node):
-    async with raw_queue(node, letters=False, ordered=True) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_named_attempts_end_a_job_that_holds_its_key_and_stops_each_worker(cluster):
+    async with raw_queue(cluster, letters=False, ordered=True) as queue, worker(queue) as consumer:
         await queue.send(b"bad", key=b"ada")
         for _ in range(4):  # after two attempts, and then after each up to the queue's fifth
             with pytest.raises(HandlerError):
@@ -115,8 +120,9 @@ async def test_a_thread_that_hangs_without_holding_a_key_is_given_up(node, threa
         await process_until(queue, consumer, threads, counts, job_timeout_ms=100, on_failure=policy)
 
 
-async def test_a_job_that_stops_its_worker_again_waits(node):
-    async with raw_queue(node, letters=False) as queue:
+@simulated(nodes=1)
+async def test_a_job_that_stops_its_worker_again_waits(cluster):
+    async with raw_queue(cluster, letters=False) as queue:
         await queue.send(b"job")
         for delayed in (0, 1):
             with pytest.raises(HandlerError):
@@ -139,8 +145,9 @@ async def test_a_job_that_exits_in_its_only_delivery_is_a_dead_letter(node, poli
 
 
 @pytest.mark.parametrize(("policy", "longest_s"), [(Retry(), 20), (Retry(backoff_ms=100), 0.1)])
-async def test_the_first_wait_of_a_retry(node, caplog, policy, longest_s):
-    async with raw_queue(node) as queue, worker(queue) as consumer:
+@simulated(nodes=1)
+async def test_the_first_wait_of_a_retry(cluster, caplog, policy, longest_s):
+    async with raw_queue(cluster) as queue, worker(queue) as consumer:
         await queue.send(b"job")
         await consumer.process(lambda job: consumer.stop() or fail(job), on_failure=policy)
     line = next(one for one in caplog.messages if one.startswith("put back for "))

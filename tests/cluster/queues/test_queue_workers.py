@@ -272,8 +272,9 @@ async def test_a_long_job_keeps_its_lease(cluster):
 
 
 @pytest.mark.parametrize("kind", ["coroutine", "lambda"])
-async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(node, caplog, kind):
-    async with raw_queue(node, letters=False) as queue:
+@simulated(nodes=1)
+async def test_a_handler_that_hangs_is_cancelled_and_its_delivery_counts(cluster, caplog, kind):
+    async with raw_queue(cluster, letters=False) as queue:
         await queue.send(b"hangs")
         events = []
 

@@ -1,4 +1,4 @@
-"""Transactions of the Python client on real nodes: over partitions and groups, with faults of clients and nodes."""
+"""Transactions of the Python client: over partitions and groups, with faults of clients and nodes."""
 
 import asyncio
 import itertools
@@ -22,6 +22,7 @@ from penstock.client import (
 )
 from penstock.client.local.cluster import DevCluster
 from tests.names import new_name
+from tests.simulation.scripted import SimulatedCluster, simulated
 from tests.waiting import until
 
 PARTITIONS = 3
@@ -103,7 +104,9 @@ async def test_what_is_read_is_written_once_while_members_come_and_go(boot: str)
 
 
 @pytest.mark.long
-async def test_after_an_abort_the_same_records_come_again(boot: str) -> None:
+@simulated()
+async def test_after_an_abort_the_same_records_come_again(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     source, target, group = await topic(boot, records=5), await topic(boot), new_name("group")
     producer = Producer(boot, transactional_id=new_name("id"))
     consumer = Consumer(boot, group=group, topics=source, auto_commit=False)
@@ -134,7 +137,9 @@ async def test_after_an_abort_the_same_records_come_again(boot: str) -> None:
 
 
 @pytest.mark.long
-async def test_the_last_instance_keeps_the_id(boot: str) -> None:
+@simulated()
+async def test_the_last_instance_keeps_the_id(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, transactional_id = await topic(boot), new_name("id")
     async with Producer(boot, transactional_id=transactional_id) as former:
         tx = former.transaction()
@@ -150,7 +155,9 @@ async def test_the_last_instance_keeps_the_id(boot: str) -> None:
 
 
 @pytest.mark.long
-async def test_a_transaction_that_is_open_for_too_long_is_aborted_and_says_so(boot: str) -> None:
+@simulated()
+async def test_a_transaction_that_is_open_for_too_long_is_aborted_and_says_so(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name = await topic(boot)
     async with Producer(boot, transactional_id=new_name("id"), transaction_timeout_ms=300) as producer:
 
@@ -175,7 +182,9 @@ async def is_ended(boot: str, name: str) -> bool:
 
 
 @pytest.mark.long
-async def test_a_topic_that_is_deleted_in_the_middle_holds_up_nothing(boot: str) -> None:
+@simulated()
+async def test_a_topic_that_is_deleted_in_the_middle_holds_up_nothing(cluster: SimulatedCluster) -> None:
+    boot = cluster.bootstrap
     name, gone = await topic(boot), await topic(boot)
     async with Producer(boot, transactional_id=new_name("id")) as producer, Admin(boot) as admin:
 
@@ -194,8 +203,10 @@ async def test_a_topic_that_is_deleted_in_the_middle_holds_up_nothing(boot: str)
 
 
 @pytest.mark.long
-async def test_offsets_of_a_lost_partition_abort(boot: str) -> None:
+@simulated()
+async def test_offsets_of_a_lost_partition_abort(cluster: SimulatedCluster) -> None:
     """Another member reads its records again, so what was written for them must not be seen."""
+    boot = cluster.bootstrap
     source, target, group = await topic(boot, records=3), await topic(boot), new_name("group")
     producer = Producer(boot, transactional_id=new_name("id"))
     consumer = Consumer(boot, group=group, topics=source, auto_commit=False)

@@ -1,4 +1,4 @@
-"""Transactions on a real cluster, by a client of gRPC alone: what is atomic, and each refusal."""
+"""Transactions by a client of gRPC alone: what is atomic, and each refusal."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -12,7 +12,7 @@ from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.v1 import topic_service_pb2, topic_service_pb2_grpc
 from penstock.v1 import transaction_service_pb2 as pb
-from tests.cluster.groups.grouping import TIMEOUT_S, Nodes, persistently
+from tests.cluster.groups.grouping import TIMEOUT_S, Nodes, connected, persistently
 from tests.cluster.transactions.transacting import (
     ABORT,
     COMMIT,
@@ -22,8 +22,10 @@ from tests.cluster.transactions.transacting import (
     transactional_batch,
     values,
 )
+from tests.simulation.scripted import simulated
 
 pytestmark = pytest.mark.long
+with_simulated_nodes = simulated(fixture=connected)
 
 
 @pytest.fixture
@@ -63,6 +65,7 @@ async def test_two_partitions_and_a_group_show_a_transaction_together_or_not_at_
     assert await values(nodes, written, 0, UNCOMMITTED) == every
 
 
+@with_simulated_nodes
 async def test_any_node_answers(nodes: Nodes) -> None:
     topic = await nodes.topic()
     for node_id in nodes.channels:
@@ -79,6 +82,7 @@ async def test_any_node_answers(nodes: Nodes) -> None:
     assert await values(nodes, topic) == [b"%d" % node_id for node_id in nodes.channels]
 
 
+@with_simulated_nodes
 async def test_another_instance_must_name_whom_it_replaces_and_then_the_former_one_is_out(nodes: Nodes) -> None:
     topic = await nodes.topic()
     former = await Program(nodes, "taken").init()
@@ -97,6 +101,7 @@ async def test_another_instance_must_name_whom_it_replaces_and_then_the_former_o
     assert (await failure(third.init(int(error.metadata["takeover"])))).reason is Reason.TRANSACTIONAL_ID_TAKEN
 
 
+@with_simulated_nodes
 async def test_the_first_decision_stands(nodes: Nodes) -> None:
     topic = await nodes.topic()
     program = await Program(nodes, "decided").init()
@@ -116,6 +121,7 @@ async def test_the_first_decision_stands(nodes: Nodes) -> None:
     assert await values(nodes, topic) == [b"%d" % COMMIT]
 
 
+@with_simulated_nodes
 async def test_what_comes_after_the_end_is_refused(nodes: Nodes) -> None:
     topic = await nodes.topic(records=2)
     program = await Program(nodes, "after").init()
@@ -138,6 +144,7 @@ async def _staged(program: Program, group_id: str, offsets: dict[tuple[bytes, in
         raise from_status(result.error)
 
 
+@with_simulated_nodes
 async def test_the_next_transaction_waits_for_the_end_of_the_former_one(nodes: Nodes) -> None:
     topic = await nodes.topic()
     program = await Program(nodes, "ahead").init()
@@ -152,6 +159,7 @@ async def test_the_next_transaction_waits_for_the_end_of_the_former_one(nodes: N
     assert await values(nodes, topic) == [b"open", b"ahead"]
 
 
+@with_simulated_nodes
 async def test_after_its_timeout_a_transaction_is_aborted_and_the_program_goes_on(nodes: Nodes) -> None:
     topic = await nodes.topic()
     program = await Program(nodes, "slow").init(timeout_ms=300)
@@ -175,6 +183,7 @@ async def _state(program: Program) -> int:
     return int(described.transaction.state)
 
 
+@with_simulated_nodes
 async def test_operators_see_transactions_and_abort_them(nodes: Nodes) -> None:
     topic = await nodes.topic(partitions=2)
     program = await Program(nodes, "stuck").init()
@@ -198,6 +207,7 @@ async def test_operators_see_transactions_and_abort_them(nodes: Nodes) -> None:
     assert await values(nodes, topic, 1) == []
 
 
+@with_simulated_nodes
 async def test_pages_of_the_list_have_every_id_once(nodes: Nodes) -> None:
     ids = [f"page-{number:02}" for number in range(12)]
     await asyncio.gather(*(Program(nodes, transactional_id).init() for transactional_id in ids))
@@ -213,6 +223,7 @@ async def test_pages_of_the_list_have_every_id_once(nodes: Nodes) -> None:
     assert [one for one in found if one.startswith("page-")] == ids
 
 
+@with_simulated_nodes
 async def test_a_deleted_topic_holds_up_nobody(nodes: Nodes) -> None:
     gone, kept = await nodes.topic(), await nodes.topic()
     program = await Program(nodes, "deleted").init()
@@ -268,6 +279,7 @@ async def test_bad_batches_are_refused_and_the_transaction_goes_on(nodes: Nodes)
     assert await values(nodes, topic) == [b"good"]
 
 
+@with_simulated_nodes
 async def test_an_identity_that_nobody_was_given_gets_nothing_in(nodes: Nodes) -> None:
     topic = await nodes.topic()
     await Program(nodes, "there").init()

@@ -1,11 +1,11 @@
 """A small client of TransactionService on plain stubs, as one in any language would be."""
 
 import asyncio
-import time
 import uuid
 from collections.abc import Mapping
 from typing import Any
 
+from penstock.client.clock import SystemClock
 from penstock.protocol.batch import BatchHeader, seal
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.protocol.reasons import Reason
@@ -34,7 +34,7 @@ def transactional_batch(
     values: list[bytes], producer_id: int, producer_epoch: int, sequence: int = 0, *, transactional: bool = True
 ) -> record_pb2.RecordBatch:
     """Build a batch of a transaction."""
-    now_ms = int(time.time() * 1000)
+    now_ms = SystemClock().wall_ms()
     records = record_pb2.RecordSet()
     for delta, value in enumerate(values):
         records.records.add(offset_delta=delta, key=value, value=value)
