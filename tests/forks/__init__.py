@@ -21,8 +21,7 @@ from pathlib import Path
 from tests.forks import run
 
 HERE = Path(__file__).parent
-IS_POSSIBLE = hasattr(os, "pidfd_open")
-"""On Linux."""
+IS_POSSIBLE = sys.platform == "linux"
 _running: list[TextIOWrapper] = []
 
 

@@ -11,6 +11,7 @@ import signal
 import socket
 import sys
 import tempfile
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -58,14 +59,19 @@ def supervise(connection: socket.socket) -> None:
     for file in (*files, 0):
         os.close(file)
     connection.sendall(b"%d\n" % pid)
-    handle = os.pidfd_open(pid)
-    if handle not in select.select([handle, connection], [], [])[0]:
-        os.kill(pid, signal.SIGKILL)
+    threading.Thread(target=kill_when_closed, args=(connection, pid), daemon=True).start()
     _, status = os.waitpid(pid, 0)
     try:
         connection.sendall(b"%d\n" % os.waitstatus_to_exitcode(status))
     finally:
         os._exit(0)
+
+
+def kill_when_closed(connection: socket.socket, pid: int) -> None:
+    """Wait without a pidfd, which conda-forge's builds of Python lack."""
+    select.select([connection], [], [])
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)
 
 
 def become(command: list[str], environment: dict[str, str], folder: str, files: list[int]) -> None:
