@@ -20,6 +20,11 @@ admin, invoices, orders = relays.admin, relays.invoices, relays.orders
 
 
 @pytest.fixture
+def calm_cluster(node):
+    return node
+
+
+@pytest.fixture
 def billing(orders):
     return orders.reader("queue")
 

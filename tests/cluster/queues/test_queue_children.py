@@ -48,11 +48,11 @@ async def expect(process, *lines):
         ("blocking", "group", "function"),
     ],
 )
-async def test_a_job_of_the_manuals_worker_ends_its_children(calm_cluster, client, kind, handler):
+async def test_a_job_of_the_manuals_worker_ends_its_children(node, client, kind, handler):
     example = next(one for one in examples("queues.md") if HANDLERS[client] in one)
     if kind == "group":
         example = re.sub(r", job_timeout_ms=\w+", "", example).replace("queue=", 'start="earliest", group=')
-    async with raw_queue(calm_cluster, create=False) as queue:
+    async with raw_queue(node, create=False) as queue:
         for name, own in {"mailing": queue.name, "mails": queue.topic, "mails-dead": queue.dead}.items():
             example = example.replace(f'"{name}"', f'"{own}"')
         await queue.send(b"fork")
@@ -64,16 +64,16 @@ async def test_a_job_of_the_manuals_worker_ends_its_children(calm_cluster, clien
             assert await worker.wait() == 0
 
 
-async def test_a_handler_that_does_more_than_stop_ends_the_children_of_jobs_and_pools(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+async def test_a_handler_that_does_more_than_stop_ends_the_children_of_jobs_and_pools(node):
+    async with raw_queue(node, create=False) as queue:
         await queue.send(b"fork")
         async with running(queue, "with_longer_handler", queue.topic) as worker:
             await expect(worker, *CHILDREN, "stopped before False")
             assert await worker.wait() == 0
 
 
-async def test_the_children_of_a_job_finish_after_a_sigterm_to_all_processes(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+async def test_the_children_of_a_job_finish_after_a_sigterm_to_all_processes(node):
+    async with raw_queue(node, create=False) as queue:
         await queue.send(b"fork")
         async with running(queue, "in_a_deploy", queue.topic) as worker:
             await expect(worker, "working")
@@ -82,8 +82,8 @@ async def test_the_children_of_a_job_finish_after_a_sigterm_to_all_processes(cal
             assert await worker.wait() == 0
 
 
-async def test_a_terminated_child_ends_with_any_handler_and_delivers_its_records(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+async def test_a_terminated_child_ends_with_any_handler_and_delivers_its_records(node):
+    async with raw_queue(node, create=False) as queue:
         await queue.send(b"fork")
         async with running(queue, "with_any_handler", queue.topic) as worker:
             await expect(worker, "flag finished")
@@ -92,8 +92,8 @@ async def test_a_terminated_child_ends_with_any_handler_and_delivers_its_records
             assert await worker.wait() == 0
 
 
-async def test_children_that_rely_on_inherited_handlers_keep_them(calm_cluster):
-    async with raw_queue(calm_cluster, create=False) as queue:
+async def test_children_that_rely_on_inherited_handlers_keep_them(node):
+    async with raw_queue(node, create=False) as queue:
         await queue.send(b"fork")
         async with running(queue, "as_a_server", queue.topic) as server:
             await expect(server, "child of a job 4", "with a flag 5", "with its own consumer 6", "helper -15")

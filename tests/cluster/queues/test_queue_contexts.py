@@ -36,8 +36,8 @@ def errors(caplog):
     return [line.message for line in caplog.records if line.levelno == logging.ERROR]
 
 
-async def test_each_job_begins_with_the_context_of_process(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_each_job_begins_with_the_context_of_process(node):
+    async with raw_queue(node) as queue, worker(queue) as consumer:
         await queue.send(*numbers(10))
         pieces = Pieces()
 
@@ -49,7 +49,7 @@ async def test_each_job_begins_with_the_context_of_process(calm_cluster):
     assert set(pieces.inherited) == {"caller"}
 
 
-async def test_listeners_and_commit_callbacks_have_their_own_contexts(calm_cluster):
+async def test_listeners_and_commit_callbacks_have_their_own_contexts(node):
     pieces = Pieces()
 
     class Listener(RebalanceListener):
@@ -58,9 +58,9 @@ async def test_listeners_and_commit_callbacks_have_their_own_contexts(calm_clust
         async def on_revoked(self, partitions):
             pieces()
 
-    async with raw_queue(calm_cluster, create=False) as queue:
+    async with raw_queue(node, create=False) as queue:
         await queue.send(b"")
-        async with Consumer(calm_cluster.bootstrap, group=queue.name) as consumer:
+        async with Consumer(node.bootstrap, group=queue.name) as consumer:
             await consumer.subscribe([queue.topic], listener=Listener())
             await anext(consumer)
             for _ in range(2):
@@ -78,23 +78,23 @@ async def test_listeners_and_commit_callbacks_have_their_own_contexts(calm_clust
         pytest.param("plain", "group", marks=pytest.mark.nightly),
     ],
 )
-async def test_sentry_and_structlog_name_the_job_that_failed(calm_cluster, kind, source):
-    async with raw_queue(calm_cluster, create=False) as queue:
+async def test_sentry_and_structlog_name_the_job_that_failed(node, kind, source):
+    async with raw_queue(node, create=False) as queue:
         await queue.send(*numbers(8))
         seen = await observed(queue, "scopes", kind, queue.topic, source)
     assert seen[0::2] == [[{"id": job}, {"service": "mail", "job": str(job)}, {"tenant": job}] for job in (0, 2, 4, 6)]
     assert seen[1::2] == [[None, {"service": "mail"}, {}]] * 4
 
 
-async def test_the_manuals_worker_gives_sentry_one_event_for_a_dead_letter(calm_cluster):
-    async with raw_queue(calm_cluster) as queue:
+async def test_the_manuals_worker_gives_sentry_one_event_for_a_dead_letter(node):
+    async with raw_queue(node) as queue:
         await queue.send(b"bad")
         seen = await observed(queue, "sentry", manual="sentry_sdk")
     assert seen == [["error", {"job": f"{queue.topic}-0@0"}, "ZeroDivisionError"]]
 
 
-async def test_the_manuals_worker_renews_djangos_connections(calm_cluster, tmp_path):
-    async with raw_queue(calm_cluster) as queue:
+async def test_the_manuals_worker_renews_djangos_connections(node, tmp_path):
+    async with raw_queue(node) as queue:
         await queue.send(*numbers(8))
         assert await observed(queue, "django", str(tmp_path / "db"), manual="close_old_connections") == [1] * 8
 

@@ -51,8 +51,8 @@ async def read(boot: str, name: str, isolation: str = "read_committed") -> list[
 
 
 @pytest.fixture(scope="module")
-def boot(calm_cluster: DevCluster) -> str:
-    return calm_cluster.bootstrap
+def boot(node: DevCluster) -> str:
+    return node.bootstrap
 
 
 async def test_partitions_show_a_transaction_together_or_not_at_all(boot: str) -> None:

@@ -62,8 +62,8 @@ class Ledger:
 
 
 @pytest.fixture
-async def ledger(calm_cluster: DevCluster) -> AsyncIterator[Ledger]:
-    boot = calm_cluster.bootstrap
+async def ledger(node: DevCluster) -> AsyncIterator[Ledger]:
+    boot = node.bootstrap
     async with (
         Admin(boot) as admin,
         Producer(boot) as plain,

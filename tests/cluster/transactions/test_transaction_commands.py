@@ -1,7 +1,7 @@
-"""What operators and wrong programs do with transactions, on real nodes: `penstock transaction`, Admin, bad input."""
+"""What operators and wrong programs do with transactions, on a real node: `penstock transaction`, Admin, bad input."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -18,6 +18,7 @@ from penstock.client import (
 )
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
+from tests.cluster.conftest import CALM
 from tests.commands import Commands
 from tests.waiting import wait_until
 
@@ -25,10 +26,11 @@ pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
-def boot(calm_cluster: DevCluster) -> str:
-    with blocking.Admin(calm_cluster.bootstrap) as admin:
+def boot(start_cluster: Callable[..., DevCluster]) -> str:
+    bootstrap = start_cluster(1, **CALM).bootstrap
+    with blocking.Admin(bootstrap) as admin:
         admin.create_topic("orders")
-    return calm_cluster.bootstrap
+    return bootstrap
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Consumers in transactions, on real nodes: no record is skipped, whatever the application does."""
+"""Consumers in transactions, on a real node: no record is skipped, whatever the application does."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -44,8 +44,8 @@ class Pair(NamedTuple):
 
 
 @pytest.fixture
-async def pair(calm_cluster: DevCluster) -> AsyncIterator[Pair]:
-    boot = calm_cluster.bootstrap
+async def pair(node: DevCluster) -> AsyncIterator[Pair]:
+    boot = node.bootstrap
     source, target = await topic(boot, records=5), await topic(boot)
     producer = Producer(boot, transactional_id=new_name("id"))
     consumer = Consumer(boot, group=new_name("group"), topics=source, auto_commit=False)

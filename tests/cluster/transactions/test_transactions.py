@@ -29,8 +29,8 @@ with_simulated_nodes = simulated(fixture=connected)
 
 
 @pytest.fixture
-async def nodes(calm_cluster: DevCluster) -> AsyncIterator[Nodes]:
-    async with Nodes(calm_cluster) as nodes:
+async def nodes(node: DevCluster) -> AsyncIterator[Nodes]:
+    async with Nodes(node) as nodes:
         yield nodes
 
 
