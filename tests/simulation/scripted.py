@@ -179,6 +179,12 @@ class SimulatedCluster:
         """Let a node stand still for this time from now on, as between SIGSTOP and SIGCONT. Returns at once."""
         self.world.machines[node_id].process.loop.pause(self._scheduler.now + seconds)
 
+    def cut(self, sender, receiver, seconds):
+        """Let nothing pass from one node to another for this time from now on. Returns at once."""
+        way = [machine.host for machine in self._machines([sender, receiver])]
+        self.world.network.cut(*way)
+        self._scheduler.after(seconds, self.world.network.heal, *way)
+
     def _machines(self, node_ids):
         return [self.world.machines[node_id] for node_id in node_ids or self.node_ids]
 

@@ -72,6 +72,7 @@ async def test_it_fails_when_an_open_transaction_holds_jobs_back(cluster, capsys
 async def test_it_does_not_end_before_its_worker_has_asked(cluster, capsys, monkeypatch):
     async def late(self, needs, **options):
         await has_looked.wait()
+        await asyncio.sleep(0.5)  # time enough to end, on the virtual clock
         return await prepare(self, needs, **options)
 
     async def described(self, name):
@@ -98,7 +99,7 @@ async def test_it_does_not_end_while_the_leader_of_its_jobs_is_silent(cluster, c
         await admin.create_queue("jobs", ["jobs"])
         await has_seen_the_end(admin, "jobs")
         await producer.send_and_wait("jobs", b"0")
-    cluster.freeze(leader, 1.5)
+    cluster.cut(leader, state.leader, 1.5)  # the command hears of the job from its leader, but the queue does not
     shell = Commands(capsys, cluster.bootstrap.split(",")[state.leader - 1])
     assert shell.run("consume", "jobs", "--queue", "jobs", "--exit-at-end").out.split() == ["0"]
 
