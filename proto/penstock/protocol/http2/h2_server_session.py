@@ -121,8 +121,10 @@ class H2ServerSession(H2Session):
                 self._count_ping()
             case Kind.SETTINGS:
                 self._count_settings(is_ack=bool(frame.flags & ACK))
+                self._on_frame(frame)  # a wider window lets each waiting stream send a frame
+                return SETTINGS_US + STREAM_US * len(self._streams) + FRAME_US * len(self._flowing)
         self._on_frame(frame)
-        return SETTINGS_US + STREAM_US * len(self._streams) if frame.kind == Kind.SETTINGS else 0
+        return 0
 
     def _is_late(self, number: int) -> bool:
         """Whether the client may not know yet that this stream is closed. h2 would answer each frame with a reset."""

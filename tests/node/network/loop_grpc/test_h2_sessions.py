@@ -210,3 +210,24 @@ def test_a_repeated_header_block_means_what_the_table_has_now():
     server, blocks = Server(), [b"\x40\1a\1x", b"\xbe", b"\xbe", b"\x40\1b\1y", b"\xbe"]
     server.take(b"".join(frame(ends.HEADERS, one, ends.END_HEADERS, 2 * n + 1) for n, one in enumerate(blocks)))
     assert [block for _, _, block in server.events] == [b"\na\0x"] * 3 + [b"\nb\0y"] * 2
+
+
+def test_settings_that_let_streams_send_are_charged_for_their_frames():
+    def window(size):
+        return frame(ends.SETTINGS, b"\0\4" + size.to_bytes(4))
+
+    server, streams = Server(), range(1, 200, 2)
+    server.take(window(0) + b"".join(call(number, "Late") for number in streams))
+    for number in streams:
+        server.session.respond(number, RESPONSE, not LAST)
+        server.session.send(number, b"head", b"an answer")
+    server.sent()
+    _, work_us = server.session.receive(window(1), ALL_FRAMES)
+    assert sum(one.kind == ends.DATA for one in server.sent()) == len(streams)
+    assert work_us > module.FRAME_US * len(streams)
+
+
+def test_an_integer_without_an_end_is_refused():
+    server = Server()
+    server.take(frame(ends.HEADERS, b"\xff" * 130_000 + b"\1", ends.END_HEADERS, 1))
+    assert [one.kind for one in server.sent()] == [ends.GOAWAY]
