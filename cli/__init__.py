@@ -36,11 +36,19 @@ from penstock.client.certificates.errors import CertificateError
 from penstock.mirror.errors import MirrorError
 lazy from penstock.cli.common import output
 lazy from penstock.client.local.cluster import DevClusterError
+lazy from penstock.client.schemas.codec import MissingLibraryError
 lazy from penstock.protocol.errors import PenstockError
 
-_EAGER = {("backup", "create"), ("mirror", "run")}
-"""These load all their code first, as `bench` does. An import must not lengthen a pause of commits or a measured time,
-and a service must not load a part of a later version that was installed while it runs."""
+_LONG_COMMANDS = ("bench", "consume", "produce", "backup create", "backup restore", "mirror run", "topic copy")
+
+
+def _may_run_for_long(args: Sequence[str]) -> bool:
+    """Return whether a command loads all its code first.
+
+    An import must not lengthen a backup's pause of commits or a measured time, and a command must not load a part of a
+    later version that is installed while it runs.
+    """
+    return (args[0] in _LONG_COMMANDS or " ".join(args[:2]) in _LONG_COMMANDS) and "--exit-at-end" not in args
 
 
 class _Outline(TyperGroup):
@@ -48,7 +56,7 @@ class _Outline(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] in nouns.NOUNS:
-            if tuple(args[:2]) in _EAGER or args[0] == "bench":
+            if _may_run_for_long(args):
                 import_eagerly()
             command = _command(*args[:2])
             end_loading()
@@ -122,7 +130,7 @@ def _report(error: Exception, *, as_json: bool) -> int | None:
         output.show_json({"error": {"reason": reason, "message": message, "metadata": {}}})
     elif reason == "USAGE":
         error.show()  # type: ignore[attr-defined]  # of the class behind every usage error
-    elif reason or isinstance(error, output.OutputError | typer.Abort):
+    elif reason or isinstance(error, output.OutputError | MissingLibraryError | typer.Abort):
         output.say(f"penstock: {'cancelled' if isinstance(error, typer.Abort) else error}")
     else:
         return None

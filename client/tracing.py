@@ -16,9 +16,12 @@ lazy from opentelemetry.trace import Link, Span, TracerProvider
 
 from penstock import __version__
 from penstock._extras import install_command
+from penstock._listing import without_lazy_imports
 from penstock.client.records import Delivery, Headers, Record
 from penstock.protocol.address import without_protocol
 from penstock.protocol.errors import PenstockError
+
+__dir__ = without_lazy_imports(globals())
 
 SYSTEM = "penstock"
 

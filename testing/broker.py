@@ -19,11 +19,14 @@ from typing import Self
 lazy import grpc
 
 from penstock._extras import why_no_node
+from penstock._listing import without_lazy_imports
 lazy from penstock.client import blocking
 lazy from penstock.client.admin.topic_config import ConfigValue
 lazy from penstock.client.local import security
 lazy from penstock.client.local.plan import HOST, NodePlan, make_plan, node_config
 lazy from penstock.client.local.ports import free_ports
+
+__dir__ = without_lazy_imports(globals())
 
 START_TIMEOUT_S = 60.0
 """Generous, for busy machines."""

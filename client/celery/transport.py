@@ -7,6 +7,7 @@ from typing import Any
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
 from penstock import __version__
+from penstock._listing import without_lazy_imports
 from penstock.client import OutcomeUnknownError, UnavailableError
 from penstock.client.celery import flower, tokens, worker
 from penstock.client.celery.bell import Bell
@@ -15,6 +16,8 @@ from penstock.client.celery.channel import Channel
 from penstock.client.celery.routes import KINDS
 from penstock.client.celery.settings import DEFAULT_PORT, SCHEME, Settings, settings_of
 lazy from penstock.client.celery import failures  # kombu may be used without Celery
+
+__dir__ = without_lazy_imports(globals())
 
 # When kombu goes on to the next of several URLs, it looks up the scheme, and no longer `broker_transport`.
 # _penstock_kombu.py does the same, but a program that is bundled without its packages' metadata has no entry points.

@@ -10,6 +10,7 @@ from kombu import matcher
 lazy from celery import signals  # kombu may be used without Celery
 lazy from celery.worker.pidbox import Pidbox
 
+from penstock._listing import without_lazy_imports
 from penstock.client.celery.broker import broker_for
 from penstock.client.celery.channel import Channel
 from penstock.client.celery.mailboxes import SENT_MS
@@ -17,6 +18,8 @@ from penstock.client.celery.revoked import is_for_pattern, revocations_in
 from penstock.client.celery.settings import SCHEME
 from penstock.client.celery.successors import note_next_step
 lazy from penstock.client.celery import starts
+
+__dir__ = without_lazy_imports(globals())
 
 
 def adapt() -> None:

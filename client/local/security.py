@@ -11,6 +11,7 @@ from pathlib import Path
 
 import grpc
 
+from penstock._listing import without_lazy_imports
 from penstock.client.certificates.errors import CertificateError, check_installed
 from penstock.client.certificates.names import (
     CLIENT_AUTHORITY,
@@ -23,6 +24,8 @@ from penstock.client.local.plan import ADMINISTRATOR
 from penstock.client.security.credentials import credentials_from
 lazy from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes
 lazy from penstock.client.certificates.pem import replace_file
+
+__dir__ = without_lazy_imports(globals())
 
 FOLDER = "certificates"
 KAFKA_SETTINGS = "kafka.properties"

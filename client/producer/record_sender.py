@@ -12,6 +12,7 @@ from typing import Any
 
 lazy from opentelemetry.trace import Span
 
+from penstock._listing import without_lazy_imports
 from penstock.client.errors import (
     BufferFullError,
     ClientClosedError,
@@ -43,6 +44,8 @@ from penstock.client.schemas.serdes import NotRegisteredError, RecordSerializer
 from penstock.client.tracing import RecordTracer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+
+__dir__ = without_lazy_imports(globals())
 
 
 class RecordSender[V = bytes, K = bytes]:

@@ -12,12 +12,15 @@ from typing import Any, SupportsIndex
 
 lazy from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
+from penstock._listing import without_lazy_imports
 from penstock.client.errors import InvalidRequestError, WrongTypeError
 from penstock.client.records import Headers, NewRecord
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_REQUEST_ID
 from penstock.protocol.reasons import Reason
 lazy from penstock.v1.producer_service_pb2 import PublishRecord
+
+__dir__ = without_lazy_imports(globals())
 
 _ADVICE: dict[type, str] = {
     str: ": encode it, for example 'text'.encode()",

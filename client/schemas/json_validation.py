@@ -18,6 +18,7 @@ from functools import cached_property, lru_cache, partial
 from typing import Any
 from urllib.parse import quote, unquote, urldefrag, urljoin, urlsplit, uses_relative
 
+from penstock._listing import without_lazy_imports
 from penstock.client.errors import InvalidSchemaError
 from penstock.client.schemas.codec import MAX_VALUE_DEPTH, SchemaText, TooDeepError, check_json_depth, library
 from penstock.client.schemas.json_branches import nodes_in
@@ -25,6 +26,8 @@ from penstock.client.schemas.json_steps import REFERENCES, most_steps
 from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas.json_drafts import dialect_note, draft_of, objects_in
 lazy from penstock.protocol.schemas import json_meta
+
+__dir__ = without_lazy_imports(globals())
 
 _BASE = "https://schema.invalid/"
 """What relative URIs start from."""

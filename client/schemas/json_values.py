@@ -24,6 +24,7 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from penstock._listing import without_lazy_imports
 from penstock.client.date_formats import DateError, parse_timestamp
 from penstock.client.schemas import field_values
 from penstock.client.schemas.codec import (
@@ -41,6 +42,8 @@ from penstock.protocol.schemas.avro_types import PRIMITIVES
 lazy from penstock.client.schemas import avro
 lazy from penstock.client.schemas.json_validation import JsonValidator
 lazy from penstock.client.schemas.protobuf import written_types
+
+__dir__ = without_lazy_imports(globals())
 
 FIRST_TYPE = (0,)
 """The path to the first message type of a Protobuf file, which Confluent's console producer encodes too."""

@@ -9,6 +9,7 @@ from typing import Any, Protocol, overload
 
 from google.protobuf.message import Message
 
+from penstock._listing import without_lazy_imports
 from penstock.client.checks import invalid, one_of
 from penstock.client.errors import InvalidSchemaError
 from penstock.client.schemas.codec import (
@@ -30,6 +31,8 @@ lazy from penstock.client.schemas.avro import AvroCodec
 lazy from penstock.client.schemas.avro_types import mapped
 lazy from penstock.client.schemas.json_codec import JsonCodec, JsonModelCodec
 lazy from penstock.client.schemas.protobuf import ProtobufCodec
+
+__dir__ = without_lazy_imports(globals())
 
 # ---- Schema files.
 

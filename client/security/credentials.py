@@ -19,6 +19,7 @@ lazy from cryptography.exceptions import UnsupportedAlgorithm
 lazy from cryptography.hazmat.primitives import serialization as forms
 
 from penstock import _system
+from penstock._listing import without_lazy_imports
 from penstock.client.checks import invalid
 from penstock.client.security.failures import OTHERS, ClientTlsSummary, valid_until
 from penstock.client.security.settings import SYSTEM, CredentialSettings, check_token, settings_from
@@ -33,6 +34,8 @@ from penstock.protocol.certificate import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.text_files import FileError, read_pem, read_text
 from penstock.protocol.tls_context import new_context
+
+__dir__ = without_lazy_imports(globals())
 
 # ---- The authorities that this machine trusts, as Python's module ssl finds them.
 

@@ -10,6 +10,7 @@ from typing import Any, Unpack
 lazy import pyarrow as pa
 
 from penstock._extras import install_command
+from penstock._listing import without_lazy_imports
 from penstock.client.records import BeforeEnd, CommitPoint, Record
 from penstock.client.schemas.codec import MissingLibraryError
 from penstock.client.tables.latest import latest_of
@@ -21,6 +22,8 @@ lazy from penstock.client.tables.key_versions import KeyMatcher
 lazy from penstock.client.tables.merging import SourcedTable, TableSource, merged
 lazy from penstock.client.tables.rows import TableBuilder, checked_columns
 
+__dir__ = without_lazy_imports(globals())
+
 MAX_SCANS = 3
 """How often the latest values are read, if compaction removes tombstones meanwhile."""
 SAMPLE_OFFSETS = 20
@@ -31,14 +34,14 @@ SAMPLE_OFFSETS = 20
 class TablePiece:
     """Some rows of a topic, and the offsets that follow them."""
 
-    table: pa.Table
+    table: "pa.Table"  # noqa: UP037 - a dataclass evaluates its annotations, which would import pyarrow
     offsets: Mapping[int, CommitPoint]
     """The next offset of each partition, after this piece and those before it. Pass it as `since` to continue."""
     topic_id: bytes
     """The topic that the offsets belong to. A topic that is deleted and created again has another id."""
     lineage: TopicLineage = NO_LINEAGE
     """The topics that this one continues, after restores and promotions."""
-    _sourced: SourcedTable | None = field(default=None, repr=False, compare=False, kw_only=True)
+    _sourced: "SourcedTable | None" = field(default=None, repr=False, compare=False, kw_only=True)  # noqa: UP037 - too
 
     @property
     def undecoded(self) -> int:

@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
+from penstock._listing import without_lazy_imports
 from penstock.client import Admin, InvalidSchemaError, UnknownSchemaError
 from penstock.client.schemas.codec import NotFramedError, SchemaText, head_of, id_of
 from penstock.client.schemas.field_values import UNSAID, Notation
@@ -16,6 +17,8 @@ from penstock.client.text.lines import Export
 from penstock.protocol.printable import printable, shell_word
 from penstock.protocol.reasons import Reason
 lazy from penstock.client.schemas.cells import CellParser
+
+__dir__ = without_lazy_imports(globals())
 
 _MAY_GROUP_THOUSANDS = re.compile(r"\s*[+-]?[1-9][0-9]{0,2}\.[0-9]{3}\s*")
 _DECIMAL = re.compile(r"\s*[+-]?[0-9]*\.[0-9]+\s*")

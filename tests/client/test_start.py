@@ -111,3 +111,28 @@ def test_the_first_use_of_a_name_may_be_at_the_exit(served: ServedCluster) -> No
     served.cluster.create("t")
     output_of(FIRST_USE_AT_EXIT, served.cluster.bootstrap())
     assert [record.value for record in served.cluster.records("t")] == [b"x"]
+
+
+FREEZES = """
+import dataclasses, datetime, sys, freezegun
+import penstock.testing.broker
+from penstock.client import read_table
+from penstock.client.blocking import Producer
+@dataclasses.dataclass
+class Order:
+    day: datetime.date
+with freezegun.freeze_time("2020-01-01"):
+    pass
+print(*{"pyarrow", "cryptography", "fastavro", "opentelemetry"} & sys.modules.keys())
+Producer("127.0.0.1:1", value_schema=Order)
+"""
+
+
+def test_a_tool_that_reads_all_modules_loads_no_lazy_import() -> None:
+    assert output_of(FREEZES) == [""]
+
+
+def test_each_module_of_the_library_hides_its_lazy_imports() -> None:
+    root = Path(__file__).parents[2]
+    texts = {path: path.read_text() for top in ("client", "testing", "proto") for path in (root / top).rglob("*.py")}
+    assert not [path for path, text in texts.items() if "\nlazy " in text and "\n__dir__ = without_lazy" not in text]

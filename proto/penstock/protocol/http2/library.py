@@ -3,11 +3,14 @@
 from functools import cache, partial
 
 from penstock import _system
+from penstock._listing import without_lazy_imports
 from penstock.protocol.compiled import check_wanted
 from penstock.protocol.http2.session import Events, NewSession, ServerSession, SessionLimits
 lazy from penstock.protocol.http2 import compiled_session  # it is optional
 lazy from penstock.protocol.http2.h2_server_session import H2ServerSession
 lazy from penstock.protocol.http2.h2_session import H2Session
+
+__dir__ = without_lazy_imports(globals())
 
 ABI_VERSION = 14
 """The version of libnghttp2's binary interface that nghttp2_abi.h describes."""
