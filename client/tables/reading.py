@@ -24,6 +24,10 @@ lazy from penstock.client.tables.rows import TableBuilder, checked_columns
 
 __dir__ = without_lazy_imports(globals())
 
+# A dataclass and `inspect.signature` evaluate annotations, which would import pyarrow. They leave an alias alone.
+type ArrowTable = pa.Table
+type _Source = SourcedTable | None
+
 MAX_SCANS = 3
 """How often the latest values are read, if compaction removes tombstones meanwhile."""
 SAMPLE_OFFSETS = 20
@@ -34,14 +38,14 @@ SAMPLE_OFFSETS = 20
 class TablePiece:
     """Some rows of a topic, and the offsets that follow them."""
 
-    table: "pa.Table"  # noqa: UP037 - a dataclass evaluates its annotations, which would import pyarrow
+    table: ArrowTable
     offsets: Mapping[int, CommitPoint]
     """The next offset of each partition, after this piece and those before it. Pass it as `since` to continue."""
     topic_id: bytes
     """The topic that the offsets belong to. A topic that is deleted and created again has another id."""
     lineage: TopicLineage = NO_LINEAGE
     """The topics that this one continues, after restores and promotions."""
-    _sourced: "SourcedTable | None" = field(default=None, repr=False, compare=False, kw_only=True)  # noqa: UP037 - too
+    _sourced: _Source = field(default=None, repr=False, compare=False, kw_only=True)
 
     @property
     def undecoded(self) -> int:
@@ -58,7 +62,7 @@ class TablePiece:
         return source.builder.originals(source.keys_and_values()[1]) if source else [{} for _ in range(len(table))]
 
 
-def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> pa.Table:
+def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> ArrowTable:
     """Return the committed records of a topic as an Arrow table. See docs/tables.md for its columns.
 
     It reads up to the end that the topic has at the call, and blocks meanwhile. A record that cannot be decoded keeps
@@ -112,7 +116,7 @@ def _checked(options: TableOptions) -> TableConfig:
     return config
 
 
-def concat_pieces(pieces: Iterable[TablePiece | pa.Table]) -> pa.Table:
+def concat_pieces(pieces: Iterable[TablePiece | ArrowTable]) -> ArrowTable:
     """Return one table of pieces, or of their tables, also if their columns differ. Raises ValueError for none.
 
     Prefer the pieces: where a column has become text, they are decoded again, while tables can only be converted.
@@ -121,7 +125,7 @@ def concat_pieces(pieces: Iterable[TablePiece | pa.Table]) -> pa.Table:
     return merged(list(map(with_source, pieces)))
 
 
-def with_source(piece: TablePiece | pa.Table) -> SourcedTable:
+def with_source(piece: TablePiece | ArrowTable) -> SourcedTable:
     """Return the table of a piece with its source, unless the application has replaced the table."""
     if not isinstance(piece, TablePiece):
         return SourcedTable(piece, None)

@@ -80,7 +80,7 @@ def test_a_group_fails_if_its_topic_is_deleted(penstock_broker, penstock_topic, 
 def test_an_unbuffered_output_that_takes_only_a_part_fails(penstock_broker, topic, penstock_topic, tmp_path, line):
     program = (
         "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (150, 150)); "
-        "runpy.run_module('penstock.cli', run_name='__main__')"
+        "runpy.run_module('penstock', run_name='__main__')"
     )
     words = [
         "consume",

@@ -19,7 +19,8 @@ from tests.client.reference_server import Cluster
 
 pytestmark = pytest.mark.long
 
-CLIENT = Path(__file__).parents[3] / "client"
+ROOT = Path(__file__).parents[3]
+SIMULATED = ("client", "backup", "mirror", "cli/copying", "cli/keys")
 OF_THE_MACHINE = {
     "clock.py",
     "exits.py",
@@ -46,16 +47,15 @@ BESIDE_THE_LOOP = (
     "consumer/processing/permit.py",
     "consumer/processing/stops.py",
     "consumer/queue/watchdog.py",
-    "bench/",
     "blocking/",
     "celery/",
-    "cli/",
+    "text/",
     "local/",
     "mirror/kafka/",
     "mirror/schemas/registry_",
 )
 """These use threads, processes or sockets: folders of backups, the deduplication store, handlers, the blocking clients
-and Celery's transport on them, programs, and what a mirror reads of other systems."""
+and Celery's transport on them, the text of programs, and what a mirror reads of other systems."""
 WITHOUT_EFFECT = {
     ("tables/avro.py", "secrets.token_bytes"),
     ("schemas/json_values.py", "secrets.token_hex"),
@@ -82,8 +82,8 @@ FORBIDDEN = (
 
 def test_nothing_of_the_machine_is_called_past_the_dependencies() -> None:
     found = []
-    for path in sorted(CLIENT.rglob("*.py")):
-        name = str(path.relative_to(CLIENT))
+    for path in sorted(path for folder in SIMULATED for path in (ROOT / folder).rglob("*.py")):
+        name = path.relative_to(ROOT).as_posix().removeprefix("client/")
         if name in OF_THE_MACHINE or name.startswith(BESIDE_THE_LOOP):
             continue
         for node in ast.walk(ast.parse(path.read_text())):
