@@ -63,7 +63,7 @@ def run_tests(minor: int, python: str, pytest_arguments: Sequence[str]) -> tuple
     install = [os.environ.get("MAKE", "make"), f"PYTHON={python}", f"VENV={venv.name}", f"{venv.name}/.installed-test"]
     if subprocess.run(install, cwd=ROOT, check=False).returncode != 0:
         return "FAILED", "its dependencies could not be installed"
-    command = [str(own), "-u", "-m", "pytest", *pytest_arguments]
+    command = [str(own), "-u", "-m", "pytest", "-m", "not long and not nightly", *pytest_arguments]
     last = ""
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as tests:
         for line in tests.stdout or ():

@@ -71,10 +71,9 @@ def check_signal(pid: int, number: signal.Signals) -> None:
 
 
 def _refusal(what: str, home: Path) -> str:
-    return (
-        f"this test {what} the cluster of the fixture `{_state.shared[home].fixturename}`, which other tests share; "
-        f"mark it with @pytest.mark.{MARK}"
-    )
+    fixture = _state.shared[home]
+    remedy = "start a cluster in the test" if fixture.scope == "package" else f"mark it with @pytest.mark.{MARK}"
+    return f"this test {what} the cluster of the fixture `{fixture.fixturename}`, which other tests share; {remedy}"
 
 
 def _log_ends() -> dict[Path, int]:

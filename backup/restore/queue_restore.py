@@ -159,7 +159,7 @@ class QueueRestore:
         return [planned.saved.name for planned in self._planned]
 
     async def _plan_pause(self, name: str) -> None:
-        with _restoring(name), contextlib.suppress(UnknownQueueError):  # nodes that are too old say so first
+        with _restoring(name), contextlib.suppress(UnknownQueueError):  # a lack of rights shows before any change
             await self._cluster.pause_queue(name, validate_only=True)
         resume = command_line("penstock queue resume", name)
         self._notes.append(f"queue {name!r} is paused, as it was in the backup: it gives no jobs until `{resume}`")

@@ -144,15 +144,7 @@ async def _check_retention(settings: Settings, admin: Admin, endpoints: TopicCop
 
 
 async def _keep_denials(settings: Settings, admin: Admin, source: str, target: str) -> None:
-    try:
-        of_source = await _denials_of(admin, source)
-    except AccessDeniedError:
-        text = f"You may not list the denials of {source}, so {target} does not get those that it may have."
-        if settings.dry_run or settings.yes:
-            say(text)
-        else:
-            confirm(settings, f"{text} Copy nevertheless?")
-        return
+    of_source = await _denials_of(admin, source)
     of_target: list[Acl] = []
     if of_source:
         with suppress(AccessDeniedError):  # then all count as lacking

@@ -165,6 +165,8 @@ class SimulatedCluster:
 
     def kill(self, node_id):
         """End a node at once. Its disk keeps what was committed."""
+        if self.world.machines[node_id].is_up:
+            _raise_unhandled(self.world.machines[node_id].process.loop)
         with _outside_the_loop():
             self.world.lose(self.world.machines[node_id], silently=False)
 
@@ -172,6 +174,7 @@ class SimulatedCluster:
         """Stop these nodes (default: all) in good order, and wait until they have ended."""
         running = [one for one in self._machines(node_ids) if one.is_up]
         for one in running:
+            _raise_unhandled(one.process.loop)
             one.process.loop.call_soon(one.broker.stop)
         self._block_until(lambda: not any(one.is_up for one in running), "the nodes have ended")
 

@@ -39,7 +39,6 @@ ELECTION_S = 30
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 CONTAINER = "/opt/penstock/container.py"
 SETTINGS = Path(__file__).with_name("node.toml")
-"""The exit code with which penstockd refuses its settings or options."""
 NO_CONTROLLER = re.compile(r"no controller")
 BY_DESIGN = re.compile(r"the whole cluster stops|but needs \d+ in-sync replicas|and \d+ more partitions")
 """Objections of `restart-check` that never end if they hold while all nodes are in sync."""
