@@ -25,9 +25,6 @@ type _Purpose = Literal["writing", "reading", "classes"]
 """What a schema's defaults are for. For reading into "classes", a record that is one of several types has its name."""
 _INSIDE = {"array": "items", "map": "values"}
 _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
-_UNCHANGED = {"type": "enum", "name": "(default)", "symbols": []}
-"""A dummy first branch for a reader's union whose default is of a later branch. fastavro would convert the default to
-the type of the first branch. This type leaves it as it is, and matches no type of a writer."""
 DECLARED_PRECISION = "(precision)"
 """The attribute that has a decimal's precision in a schema for reading."""
 _ALL_DIGITS = {"precision": 425_000_000}
@@ -64,12 +61,6 @@ def parse_with_marks(schema: SchemaText) -> tuple[Any, dict[str, Any]]:
     *used, root = [json.loads(text) for text in dict.fromkeys(_texts(schema))]
     form = _FastavroForm(used, root, None)
     return form.root, form.marked({})
-
-
-def set_defaults(schema: Any) -> None:
-    """Convert the defaults in a record that fastavro has parsed to the values that it would read."""
-    form = _form_of(SchemaText("avro", json.dumps(schema)), "reading")
-    schema.update(form.marked(form.root))
 
 
 def _texts(schema: SchemaText) -> Iterator[str]:
@@ -176,8 +167,6 @@ class _FastavroForm:
             with contextlib.suppress(*_WRONG_SHAPE):
                 converted = self._value(branch, value, must_fit=True)
                 name = self._name_in(union, branch)
-                if self._is_reader and (name or branch is not union[0]) and union[0] is not _UNCHANGED:
-                    union.insert(0, _UNCHANGED)
                 if name:
                     return name, converted
                 # For writing, a text default is a string, even if the union has bytes first.
@@ -187,7 +176,7 @@ class _FastavroForm:
     def _name_in(self, union: list[Any], branch: Any) -> str | None:
         """Return the name with which a default of this branch comes, as the records of `avro_resolution` do."""
         form = defined(branch, self._named)
-        is_choice = sum(one != "null" and one is not _UNCHANGED for one in union) > 1
+        is_choice = sum(one != "null" for one in union) > 1
         return form["name"] if self._names_records and is_choice and form["type"] in RECORDS else None
 
 
@@ -263,7 +252,8 @@ def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None, *, is_w
     `load` gets the records of a union with several of them as pairs with their names. With `is_whole`, the function
     refuses data that goes on after the value.
     """
-    return _decoder(writer, writer, reader, load, with_names=load is not None, is_whole=is_whole)
+    form, reader = (writer, None) if reader is None else resolved(writer, reader, of_classes=False)
+    return _decoder(writer, form, reader, load, with_names=load is not None, is_whole=is_whole)
 
 
 def _decoder(

@@ -2,10 +2,11 @@
 
 fastavro resolves fields, defaults and symbols. But in a union it takes the first branch that could hold a value, and it
 tells a record's name only if the writer had several. So it gets copies of both schemas, in which each of the writer's
-branches matches one branch only. Three logical types, which occur only in these copies, do the rest.
+branches matches one branch only. Four logical types, which occur only in these copies, do the rest.
 """
 
 from collections.abc import Collection, Mapping
+from copy import deepcopy
 from typing import Any, NoReturn
 
 from penstock.client.schemas.avro_limits import RECORDS, defined, marked, named_types
@@ -18,6 +19,8 @@ _KEPT = "(kept)"
 """A string or bytes that stay so, though the reader's union has the other too."""
 _REFUSED = "(refused)"
 """A value for which the reader has no type."""
+_DEFAULT = "(default)"
+"""A default that is a list or a record, of which each value gets its own copy."""
 _INSIDE = {"array": "items", "map": "values"}
 _PROMOTED = {
     "int": ("long", "double", "float"),
@@ -39,6 +42,7 @@ def resolved(writer: Any, reader: Any, *, of_classes: bool, literals: Collection
     readers[f"record-{_NAMED}"] = _with_name
     readers[f"string-{_KEPT}"] = readers[f"bytes-{_KEPT}"] = _unchanged
     readers[f"null-{_REFUSED}"] = _refuse
+    readers[f"null-{_DEFAULT}"] = _copied
     pairs = _TypePairs(named_types(writer), named_types(reader), of_classes=of_classes, literals=literals)
     written, read = pairs.of(writer, reader, "")
     return marked(written, pairs.written), marked(read, pairs.read)
@@ -52,12 +56,23 @@ def _unchanged(value: Any, *_: Any) -> Any:
     return value
 
 
+def _copied(value: Any, *_: Any) -> Any:
+    return deepcopy(value)
+
+
 def _refuse(_: Any, form: Any, __: Any) -> NoReturn:
     raise ValueError(form[_REFUSED])
 
 
 def _refused(text: str) -> tuple[Any, Any]:
     return {"type": "null", "logicalType": _REFUSED, _REFUSED: text}, "null"
+
+
+def _with_default(field: Any) -> Any:
+    """Return a field that only the reader has. Its default is converted already, and fastavro leaves a null's alone."""
+    is_mutable = isinstance(field["default"], list | dict | tuple)
+    kind = {"type": "null", "logicalType": _DEFAULT} if is_mutable else "null"
+    return {"name": field["name"], "type": kind, "default": field["default"]}
 
 
 class _TypePairs:
@@ -67,7 +82,7 @@ class _TypePairs:
         self, written: Mapping[str, Any], read: Mapping[str, Any], *, of_classes: bool, literals: Collection[str]
     ) -> None:
         self.written, self.read = dict(written), dict(read)
-        """The named types. The original ones are for skipped fields, and for defaults."""
+        """The named types. The original ones are for skipped fields."""
         self._of_classes, self._literals = of_classes, literals
         self._names: dict[tuple[str, str, bool], str] = {}
 
@@ -75,7 +90,6 @@ class _TypePairs:
         """Return the pair for the types of a field, or of a whole value."""
         written = [defined(one, self.written) for one in (writer if isinstance(writer, list) else [writer])]
         read = [defined(one, self.read) for one in (reader if isinstance(reader, list) else [reader])]
-        read = [one for one in read if one["type"] != "enum" or one["symbols"]]  # without the dummy for defaults
         pairs = [self._branch(one, written, read, field) for one in written]
         if not isinstance(writer, list):
             return pairs[0]
@@ -137,7 +151,7 @@ class _TypePairs:
             written |= {"type": "record", "logicalType": _NAMED, _NAMED: reader["name"]}
         if is_record:
             written["fields"] = []
-            read["fields"] = [{**one, "aliases": []} for one in reader["fields"] if one["name"] not in found]
+            read["fields"] = [_with_default(one) for one in reader["fields"] if one["name"] not in found]
             for one in writer["fields"]:
                 self._add_field(written, read, one, fields.get(one["name"]), f"{writer['name']}.{one['name']}")
         return written, read

@@ -13,7 +13,6 @@ import fastavro
 import pytest
 
 from penstock.client import InvalidSchemaError, Schema
-from penstock.client.schemas.avro import set_defaults
 from penstock.client.schemas.codec import EncodingError, SchemaText, head_of
 from penstock.node.schemas.avro import AvroFormat
 from penstock.node.schemas.format import ReferencedSchema
@@ -117,6 +116,13 @@ def test_a_default_that_its_logical_type_cannot_hold_stays_as_it_is() -> None:
     assert Schema(schema).decoder(stored(record("R")))(head_of(1)) == {"id": ""}
 
 
+def test_each_record_has_its_own_copy_of_a_default() -> None:
+    schema = record("R", {"name": "sizes", "type": ["null", INTS], "default": [1]})
+    read = Schema(schema).decoder(stored(record("R")))
+    read(head_of(1))["sizes"].append(2)
+    assert read(head_of(1)) == {"sizes": [1]}
+
+
 def test_a_default_in_a_schema_that_is_no_record() -> None:
     new = {"type": "array", "items": record("R", {"name": "at", "type": MOMENT, "default": 0})}
     read = Schema(new).decoder(stored({"type": "array", "items": record("R")}))
@@ -143,12 +149,6 @@ def test_a_reference_gives_all_its_types_whatever_its_name() -> None:
     outer = AvroFormat().parse(json.dumps(record("R", {"name": "e", "type": "E"})), [ReferencedSchema("types", inner)])
     read = Schema.as_written().decoder(SchemaText("avro", outer.text, {"types": SchemaText("avro", inner)}))
     assert read(head_of(1) + b"\0") == {"e": "A"}
-
-
-def test_the_defaults_of_a_schema_that_fastavro_has_parsed_can_be_set() -> None:
-    parsed: Any = fastavro.parse_schema(record("R", {"name": "at", "type": MOMENT, "default": 0}))
-    set_defaults(parsed)
-    assert parsed["fields"][0]["default"] == datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def test_an_alias_may_be_in_a_namespace_below_the_types_own() -> None:
