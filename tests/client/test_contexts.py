@@ -10,7 +10,7 @@ from penstock.client import Consumer, DeadLetter, Producer, Retry, Skip, blockin
 from penstock.client.consumer.processing.policies import unintended_span_ms
 from tests.client.conftest import ServedCluster
 from tests.client.consumer.processing.test_process import fill
-from tests.client.network.test_dependencies import CLIENT
+from tests.client.network.test_dependencies import ROOT
 from tests.client.reference_server import Cluster
 
 TENANT: ContextVar[object] = ContextVar("tenant", default=None)
@@ -147,5 +147,5 @@ def test_the_client_works_with_a_task_factory(served: ServedCluster) -> None:
 
 def test_no_task_of_a_client_is_made_by_the_programs_task_factory() -> None:
     folders = ("admin", "blocking", "consumer", "network", "producer", "schemas")
-    files = [file for folder in folders for file in (CLIENT / folder).rglob("*.py")]
+    files = [file for folder in folders for file in (ROOT / "client" / folder).rglob("*.py")]
     assert [file.name for file in files if "create_task(" in file.read_text()] == []

@@ -9,12 +9,14 @@ which ends with it, and so do the programs.
   arguments, environment and files to the server, forwards signals, and ends as the program did.
 """
 
+import atexit
 import functools
 import os
 import select
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from io import TextIOWrapper
 from pathlib import Path
 
@@ -28,7 +30,18 @@ _running: list[TextIOWrapper] = []
 @functools.cache
 def _server() -> subprocess.Popen[str]:
     command = [sys.executable, "-P", str(HERE / "server.py")]
-    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True)
+    server = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True)
+    atexit.register(_end, server, os.getpid())
+    return server
+
+
+def _end(server: subprocess.Popen[str], owner: int) -> None:
+    """Close the programs' connections and the server's input, which ends them, and wait for the server."""
+    if os.getpid() == owner:
+        for file in (*_running, server.stdin, server.stdout):
+            file.close()
+        with suppress(subprocess.TimeoutExpired):  # a child of this process may have inherited the pipe
+            server.wait(10)
 
 
 @functools.cache
