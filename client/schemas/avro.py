@@ -283,7 +283,7 @@ def _decoder(
             value = read(stream, writer, reader)
             if load is not None:
                 value = load(value)
-        except RecursionError as error:  # From 1.15 on, fastavro's own limit may be reached at 68 levels.
+        except RecursionError as error:  # fastavro's own limit may be reached at 68 levels.
             raise ValueError(f"it is nested too deeply: {error}") from None
         if is_whole and (left := len(data) - stream.tell()):
             raise ValueError(f"{left} bytes follow the value")

@@ -1,7 +1,7 @@
 """Protects the client from hostile Avro data: checks a value's depth and size before fastavro reads it.
 
-Before 1.15, fastavro's compiled reader overflows the stack of the process on a deeply nested value. A few bytes can
-also ask it for billions of nulls. Few schemas allow such values, and only their values need the check.
+A value can be nested more deeply than Python allows, and a few bytes can ask fastavro for billions of nulls.
+Few schemas allow such values, and only their values need the check.
 """
 
 from collections.abc import Mapping

@@ -381,6 +381,13 @@ def _logical_default(logical: str, schema: Mapping[str, Any], value: Any) -> Any
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 PRECISION, SCALE = 38, 9
 """The precision and scale of a Decimal without limits of its own: all digits, and those after the point."""
+
+
+def _real(kind: Any) -> Any:
+    """Return a type, but for freezegun's `date` or `datetime` the class that it stands in for."""
+    return kind.__base__ if getattr(kind, "__module__", None) == "freezegun.api" else kind
+
+
 _PLAIN: dict[Any, Any] = {
     bool: "boolean",
     int: "long",
@@ -389,10 +396,10 @@ _PLAIN: dict[Any, Any] = {
     bytes: "bytes",
     type(None): "null",
     UUID: {"type": "string", "logicalType": "uuid"},
-    date: {"type": "int", "logicalType": "date"},
+    _real(date): {"type": "int", "logicalType": "date"},
     time: {"type": "long", "logicalType": "time-micros"},
 }
-_DUMPS: dict[type, Convert] = {UUID: uuid_or_text, date: not_raw(date, Integral), time: not_raw(time, Integral)}
+_DUMPS: dict[type, Convert] = {UUID: uuid_or_text, _real(date): not_raw(date, Integral), time: not_raw(time, Integral)}
 _OF_PYDANTIC: dict[str, Any] = {
     "EmailStr": str,
     "AwareDatetime": datetime,
@@ -432,11 +439,12 @@ class _AvroTypeMapper:
     def of(self, kind: Any, path: str) -> AvroTypeMapping:
         """Map a type. `path` says where it is used, such as `Order.items`."""
         kind, limits = bare(kind)
+        kind = _real(kind)
         if kind in self._known:
             return self._known[kind]
         if kind is Decimal:
             return _decimal(limits)
-        if kind is datetime:
+        if kind is _real(datetime):
             return AvroTypeMapping({"type": "long", "logicalType": "timestamp-micros"}, (datetime,), instant)
         if kind in _PLAIN:
             return AvroTypeMapping(_PLAIN[kind], (float, int) if kind is float else (kind,), _DUMPS.get(kind))

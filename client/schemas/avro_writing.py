@@ -308,7 +308,7 @@ _SCALARS: dict[str, Callable[[Any], Convert]] = {
     "float": _float,
     "double": _float,
     "enum": lambda form: _tested(form, lambda value: isinstance(value, str) and value in form["symbols"]),
-    "fixed": lambda form: _tested(form, lambda value: isinstance(value, bytes) and len(value) == form["size"]),
+    "fixed": lambda form: _tested(form, lambda one: isinstance(one, bytes | bytearray) and len(one) == form["size"]),
 }
 
 

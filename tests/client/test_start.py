@@ -132,6 +132,28 @@ def test_a_tool_that_reads_all_modules_loads_no_lazy_import() -> None:
     assert output_of(FREEZES) == [""]
 
 
+FIRST_USED_WHILE_FROZEN = """
+import dataclasses, datetime, freezegun
+from penstock.client import Schema
+@dataclasses.dataclass
+class Order:
+    day: datetime.date
+    at: datetime.datetime
+def round_trip():
+    order, schema = Order(datetime.date.today(), datetime.datetime.now(datetime.UTC)), Schema(Order)
+    codec = schema.codec("avro")
+    print(schema.decoder(codec.schema)(bytes(5) + codec.encode(order)) == order)
+for _ in range(2):
+    with freezegun.freeze_time("2020-01-01"):
+        round_trip()
+    round_trip()
+"""
+
+
+def test_times_have_their_schemas_whenever_freezegun_replaces_their_classes() -> None:
+    assert output_of(FIRST_USED_WHILE_FROZEN) == ["True"] * 4
+
+
 def test_each_module_of_the_library_hides_its_lazy_imports() -> None:
     root = Path(__file__).parents[2]
     texts = {path: path.read_text() for top in ("client", "testing", "proto") for path in (root / top).rglob("*.py")}

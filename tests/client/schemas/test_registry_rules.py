@@ -116,6 +116,11 @@ def test_a_default_that_its_logical_type_cannot_hold_stays_as_it_is() -> None:
     assert Schema(schema).decoder(stored(record("R")))(head_of(1)) == {"id": ""}
 
 
+def test_a_decimal_may_be_stored_as_fixed() -> None:
+    fixed = {"type": "fixed", "name": "F", "size": 2, "logicalType": "decimal", "precision": 4, "scale": 1}
+    check_default(fixed, "\0\x0f", Decimal("1.5"))
+
+
 def test_each_record_has_its_own_copy_of_a_default() -> None:
     schema = record("R", {"name": "sizes", "type": ["null", INTS], "default": [1]})
     read = Schema(schema).decoder(stored(record("R")))
