@@ -39,16 +39,19 @@ lazy from penstock.client.local.cluster import DevClusterError
 lazy from penstock.client.schemas.codec import MissingLibraryError
 lazy from penstock.protocol.errors import PenstockError
 
-_LONG_COMMANDS = ("bench", "consume", "produce", "backup create", "backup restore", "mirror run", "topic copy")
+_LONG_COMMANDS = ("backup", "bench", "consume", "mirror", "produce", "topic copy")
+_LONG_OPTIONS = {"--watch", "--wait"}
 
 
 def _may_run_for_long(args: Sequence[str]) -> bool:
-    """Return whether a command loads all its code first.
+    """Return whether a command imports as other programs do: at its start, apart from explicit lazy imports.
 
     An import must not lengthen a backup's pause of commits or a measured time, and a command must not load a part of a
     later version that is installed while it runs.
     """
-    return (args[0] in _LONG_COMMANDS or " ".join(args[:2]) in _LONG_COMMANDS) and "--exit-at-end" not in args
+    if "--help" in args:
+        return False
+    return args[0] in _LONG_COMMANDS or " ".join(args[:2]) in _LONG_COMMANDS or not _LONG_OPTIONS.isdisjoint(args)
 
 
 class _Outline(TyperGroup):
@@ -117,6 +120,7 @@ def _report(error: Exception, *, as_json: bool) -> int | None:
     """Report an error and return the exit code, or None if the error is a bug."""
     reasons: dict[type, str] = {DevClusterError: "DEV_CLUSTER", BackupError: "BACKUP"}
     reasons |= {CertificateError: "CERTIFICATES", MirrorError: "MIRROR", typer.TyperException: "USAGE"}
+    reasons |= {MissingLibraryError: "MISSING_LIBRARY"}
     reason = next((name for kind, name in reasons.items() if isinstance(error, kind)), None)
     if isinstance(error, BrokenPipeError | output.OutputError):
         # Without this, Python reports an error when it flushes at exit.
@@ -130,7 +134,7 @@ def _report(error: Exception, *, as_json: bool) -> int | None:
         output.show_json({"error": {"reason": reason, "message": message, "metadata": {}}})
     elif reason == "USAGE":
         error.show()  # type: ignore[attr-defined]  # of the class behind every usage error
-    elif reason or isinstance(error, output.OutputError | MissingLibraryError | typer.Abort):
+    elif reason or isinstance(error, output.OutputError | typer.Abort):
         output.say(f"penstock: {'cancelled' if isinstance(error, typer.Abort) else error}")
     else:
         return None

@@ -195,16 +195,17 @@ print(*sorted(name for name in sys.modules if name.partition(".")[0] in ("pensto
 
 
 @pytest.mark.parametrize(
-    ("command", "is_eager"), [("consume t", True), ("consume t --exit-at-end", False), ("mirror run", True)]
+    ("command", "is_eager"),
+    [("consume t", True), ("mirror run", True), ("topic describe t --watch", True), ("topic describe t", False)],
 )
 def test_a_command_that_may_run_for_long_loads_its_code_first(command: str, is_eager: bool, tmp_path: Path) -> None:
     (tmp_path / "of_others.py").write_text("lazy import not_installed")
     code = f"""
 import atexit, sys
 from penstock.__main__ import main
-atexit.register(lambda: print(__import__("of_others") and "penstock.protocol.batch" in sys.modules))
-sys.argv = ["penstock", *{command.split()}, "--help"]
+atexit.register(lambda: print(__import__("of_others") and "penstock.client.admin.groups" in sys.modules))
+sys.argv = ["penstock", *{command.split()}, "--no-such-option"]
 main()
 """
-    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.stdout.splitlines()[-1] == str(is_eager)
