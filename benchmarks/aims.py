@@ -23,7 +23,7 @@ _AGAINST = {
     JETSTREAM: "of JetStream synced",
     BASELINE: "of the baseline",
 }
-State = Literal["reached", "not reached", "not measured"]
+type State = Literal["reached", "not reached", "not measured"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,7 +54,7 @@ _STYLE: Any = {
     "grid.linewidth": 0.6,
     "figure.facecolor": "white",
 }
-Get = Callable[[str, str], Spread | None]
+type Get = Callable[[str, str], Spread | None]
 """A figure by system and workload."""
 
 

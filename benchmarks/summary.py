@@ -19,9 +19,9 @@ LATENCY_KINDS = {"open_loop", "series", "parallel", "tail", "senders", "commits"
 PERCENTS = {"p50_ms": 50.0, "p99_ms": 99.0, "p99.9_ms": 99.9}
 
 
-Statistic = tuple[str, str, str]
+type Statistic = tuple[str, str, str]
 """System, workload and name of a statistic (see `stats`)."""
-Round = tuple[str, int]
+type Round = tuple[str, int]
 """The name of a comparison, and the number of one of its rounds."""
 
 

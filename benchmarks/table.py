@@ -31,9 +31,9 @@ MEMORY_AFTER = ("batch-64k", "batch-1024k", "senders-128-keys")
 """The workloads whose memory is compared. It differs little, as servers keep what they took for an earlier one."""
 
 
-Line = tuple[str, str, str]
+type Line = tuple[str, str, str]
 """Label, workload, statistic."""
-Get = Callable[[str, str, str], Spread | None]
+type Get = Callable[[str, str, str], Spread | None]
 """Returns a statistic, given its system, workload and name."""
 
 

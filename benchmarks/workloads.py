@@ -36,7 +36,7 @@ The records and seconds here are those of a single run, as by `benchmarks.limit`
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal
 
-Kind = Literal[
+type Kind = Literal[
     "throughput",
     "open_loop",
     "series",
@@ -52,9 +52,9 @@ Kind = Literal[
     "queue_tail",
 ]
 ROUNDS: tuple[Kind, ...] = ("rounds", "transactions")
-Form = Literal["records", "batches"]
+type Form = Literal["records", "batches"]
 """How the application learns of results: one callback (or loop iteration) per record, or one per batch."""
-Acks = Literal["leader", "all"]
+type Acks = Literal["leader", "all"]
 ACKS_LEADER: Acks = "leader"
 ACKS_ALL: Acks = "all"
 

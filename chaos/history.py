@@ -110,7 +110,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Self, TextIO
 
-Entry = dict[str, Any]
+type Entry = dict[str, Any]
 """One line of the history."""
 FLUSH_BYTES = 1 << 16
 HEADER = "value"

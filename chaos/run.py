@@ -78,7 +78,7 @@ _POLL_S = 0.2
 _TROUBLE = (ClusterError, ToxiproxyError, MountError, DiskError, plans.PlanError, WorkloadError, FinalReadError)
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
-Document = dict[str, Any]
+type Document = dict[str, Any]
 
 
 class RunError(Exception):

@@ -36,7 +36,7 @@ class Traffic:
     """The source's ends of open connections; None if not known."""
 
 
-Counters = Mapping[tuple[str, str, str], Flow]
+type Counters = Mapping[tuple[str, str, str], Flow]
 """Traffic by proxy, listen address and direction."""
 
 

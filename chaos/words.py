@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from math import floor
 from typing import Any
 
-Json = Mapping[str, Any]
+type Json = Mapping[str, Any]
 
 UNKNOWN = "-"
 

@@ -73,7 +73,7 @@ POLL_MS = 50
 LOOK_MS = 1_000
 """The pause between two checks of the source, and before a retry."""
 TOPICS_AT_ONCE = 8
-Ends = dict[TopicPartition, SourceBounds]
+type Ends = dict[TopicPartition, SourceBounds]
 """The source's bounds of each partition, by the topic's name at the source."""
 
 

@@ -48,7 +48,7 @@ SAME_CLUSTER = "does not follow within one cluster. In the copy it begins where 
 
 Names = Mapping[str, str]
 """The names of topics in one cluster, by their names in the other."""
-Listing = dict[str, QueueSummary]
+type Listing = dict[str, QueueSummary]
 """The summaries of queues, by the queues' names."""
 Progress = dict[TopicPartition, pb.QueuePartitionState]
 """The progress of one queue. The keys have the topics' names at the source, also for progress that was read here."""

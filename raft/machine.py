@@ -97,7 +97,7 @@ LEADER = pysyncobj._RAFT_STATE.LEADER  # noqa: SLF001  exported by the library u
 COMMAND = b"\x00"  # the library's command types, which are a log entry's first byte; NO_OP is 1
 MEMBERSHIP = b"\x02"
 
-Callback = Callable[[tuple[int, bytes] | None, int], None]
+type Callback = Callable[[tuple[int, bytes] | None, int], None]
 """Called with (index, result) and SUCCESS, or with None and another of the library's FAIL_REASON."""
 
 

@@ -14,7 +14,7 @@ from pysyncobj.transport import Transport
 
 from penstock.raft.journal import RaftJournal
 
-Message = dict[str, Any]
+type Message = dict[str, Any]
 """A consensus message in pysyncobj's form. `raft.messages` knows all kinds."""
 _ASKS_FOR_VOTE = frozenset({"request_vote", "request_pre_vote"})
 _NEEDS_JOURNAL = frozenset({"request_vote", "response_vote", "next_node_idx"})

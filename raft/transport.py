@@ -69,9 +69,9 @@ _OPTIONS = (
     *FIXED_WINDOW,
 )
 
-Credentials = Callable[[], grpc.ChannelCredentials | None] | None
+type Credentials = Callable[[], grpc.ChannelCredentials | None] | None
 """Called for each new channel, because certificates are renewed. If it is or returns None, there is no TLS."""
-OpenChannel = Callable[[str, grpc.ChannelCredentials | None], grpc.aio.Channel]
+type OpenChannel = Callable[[str, grpc.ChannelCredentials | None], grpc.aio.Channel]
 """Opens a channel to "host:port" that has a connection of its own, with TLS if it is given credentials."""
 Batch = raft_pb2.ExchangeRequest | raft_pb2.ExchangeResponse
 

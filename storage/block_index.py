@@ -47,7 +47,7 @@ AT_LATEST_MS = 24 * 3600 * 1000
 _PIECE_KEY = struct.Struct(">IQI")
 _SEGMENT = struct.Struct(">QQQQq")
 
-SegmentKey = tuple[int, int]
+type SegmentKey = tuple[int, int]
 """Data id and segment id."""
 
 

@@ -14,7 +14,7 @@ BATCHES = 128
 """A portion has at most about this many batches, all of one block. Other threads wait for the GIL meanwhile."""
 HOT_S = 600
 """A leader's segment stays in the page cache if it was written within this time."""
-Portion = tuple[str, int, DamagedBlockError | None]
+type Portion = tuple[str, int, DamagedBlockError | None]
 """One step of the check: the position to resume from ("LOG OFFSET END"), the bytes read, and any damage found."""
 
 

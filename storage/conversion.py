@@ -72,7 +72,7 @@ REPORT_S = 10.0
 _STATE_GROWTH = 3
 """A new state store is at most about this many times as large as the same rows were in the old store."""
 
-_Ranges = list[tuple[LogRow, list[tuple[int, int]]]]
+type _Ranges = list[tuple[LogRow, list[tuple[int, int]]]]
 """Logs, each with ranges [start, end) of its offsets."""
 
 

@@ -38,7 +38,7 @@ _META_PAGES = 2
 _MAX_DEPTH = 32
 CACHED_BRANCHES = 256
 
-PageRange = tuple[int, int]
+type PageRange = tuple[int, int]
 """A run of adjacent pages: the number of the first page, and the count."""
 
 

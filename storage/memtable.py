@@ -10,9 +10,9 @@ from penstock.storage.producers import ProducerState
 ROW_WEIGHT = 1024
 """Each batch counts for this many extra bytes, because the work also grows with the number of batches."""
 
-Epoch = tuple[int, int, int]
+type Epoch = tuple[int, int, int]
 """A leader epoch, its start offset, and the epoch before it."""
-Abort = tuple[int, int]
+type Abort = tuple[int, int]
 """The offset of an aborted transaction's marker, and the transaction's first offset."""
 
 

@@ -98,7 +98,7 @@ _KEPT = (*_IDENTITY, b"next_id", b"start_ids")
 _COPIED = ("epochs", "producers", "known", *layout.TRANSACTION_DATABASES)
 _PRODUCER_TIME = struct.Struct(">8xq")  # after the CRC and the epoch
 
-Row = tuple[bytes, bytes]
+type Row = tuple[bytes, bytes]
 
 
 class OldFormatStore:

@@ -36,7 +36,7 @@ _MARK = b"store"
 """The key space that is punched after the free pages, and so tells a later start that they are gone."""
 _ALL = (b"", b"\xff" * 512)
 
-UnusedPages = tuple[int, PageRange]
+type UnusedPages = tuple[int, PageRange]
 """A run of unused pages, and their height in their tree. Overflow pages and free ones have 0."""
 
 

@@ -40,7 +40,7 @@ from penstock.storage.types import BatchSummary, LogBatch, LogState
 # They raise DamagedBlockError for batches that cannot be read, DamagedStoreError for damage of the index, and
 # SegmentGoneError if a file was removed since the transaction began.
 
-BlockParts = tuple[bytes, bytes]
+type BlockParts = tuple[bytes, bytes]
 """The heads and the payloads of a block."""
 
 

@@ -23,7 +23,7 @@ from penstock.storage.producers import ProducerState
 from penstock.storage.rows import ChecksummedRows
 from penstock.storage.types import LogBatch, OpenTransaction, TransactionEnd
 
-Open = Mapping[int, OpenTransaction]
+type Open = Mapping[int, OpenTransaction]
 """The open transactions by producer id."""
 _PREFIX = layout.MARKER_KEY.size - layout.U64.size
 

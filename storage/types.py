@@ -137,7 +137,7 @@ class StagedReplicaSeed(NamedTuple):
     data_id: int
 
 
-StagedSeeds = Mapping[int, StagedReplicaSeed]
+type StagedSeeds = Mapping[int, StagedReplicaSeed]
 """The staged seeds by local id. The mapping is replaced, never changed."""
 
 

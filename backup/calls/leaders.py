@@ -25,7 +25,7 @@ RENEWAL_MS = 4_000
 """The time between two renewals of the safepoint, which lasts 15 s."""
 _LATE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 """The errors of a leader whose metadata differs from the backup's."""
-EndsOrErrors = Mapping[LogId, LogEnd | PenstockError]
+type EndsOrErrors = Mapping[LogId, LogEnd | PenstockError]
 
 
 class BackupLeaders:

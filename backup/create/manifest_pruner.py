@@ -30,7 +30,7 @@ class BackupObjects(NamedTuple):
     indexes: list[str]
 
 
-Spare = Callable[[BackupObjects], Awaitable[None]]
+type Spare = Callable[[BackupObjects], Awaitable[None]]
 
 
 def _objects_of(manifest: BackupManifest) -> BackupObjects:

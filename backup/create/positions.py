@@ -13,7 +13,7 @@ from penstock.backup.plans.queue_plan import LOG_START
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.v1.queue_service_pb2 import QueuePartitionState, QueueStatePage
 
-GroupOffsets = dict[tuple[str, LogId], GroupOffsetBackup]
+type GroupOffsets = dict[tuple[str, LogId], GroupOffsetBackup]
 """Committed offsets by group and partition."""
 
 

@@ -278,7 +278,7 @@ def checked_batches(path: str, entry: IndexEntry, content: bytes) -> list[Stored
 
 # ---- The index
 
-EpochEnd = Callable[[int], int | None]
+type EpochEnd = Callable[[int], int | None]
 """A function that returns a log's end offset for a leader epoch, or None if the log has no record of that epoch.
 
 A log forgets the epochs that end below its start. For those, it returns the start of the oldest epoch it knows."""

@@ -303,7 +303,7 @@ def _calendars(kept: KeptBackups) -> list[_Calendar]:
 
 # ---- The witnesses of a topic's deletion.
 
-_Property = Callable[[BackupOutline], Hashable]
+type _Property = Callable[[BackupOutline], Hashable]
 
 
 class _Streak(NamedTuple):

@@ -30,7 +30,7 @@ from penstock.internal.v1.data_pb2 import StoredBatch
 
 FIRST_BYTES = 32
 """These bytes of a segment have the offsets of its first batch."""
-Write = Callable[[str, bytes], Awaitable[None]]
+type Write = Callable[[str, bytes], Awaitable[None]]
 
 
 class SegmentWriter:

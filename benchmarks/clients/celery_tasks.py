@@ -41,7 +41,7 @@ RATE = "tasks a second"
 PAUSE_S = 0.03
 """Between lone tasks: longer than one takes."""
 
-Stats = dict[str, float]
+type Stats = dict[str, float]
 """What one broker has reached in one turn, by name."""
 
 

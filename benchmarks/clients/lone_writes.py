@@ -31,7 +31,7 @@ STATS = ("ms of CPU for a write", "ms for a write, p50")
 THIS, CONTROL = "this checkout", "control"
 
 Writer = subprocess.Popen[str]
-Turns = Mapping[str, Sequence[float]]
+type Turns = Mapping[str, Sequence[float]]
 """One statistic of each turn, by the name of the checkout. Ratios are over the first."""
 
 

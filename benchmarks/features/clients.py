@@ -22,10 +22,10 @@ _TLS_FILES = {
     "PENSTOCK_TLS_KEY": "ssl.key.location",
 }
 
-Fields = tuple[Any, bytes | None, inputs.Headers, int | None]
+type Fields = tuple[Any, bytes | None, inputs.Headers, int | None]
 """Those of a Sent."""
 Writer = Callable[[Site, str, Iterable[Sent], Shape], None]
-Reader = Callable[[Site, str, int], Totals]
+type Reader = Callable[[Site, str, int], Totals]
 
 
 def send(site: Site, topic: str, records: Iterable[Fields], shape: Shape = PLAIN, **options: Any) -> None:

@@ -7,7 +7,7 @@ from dataclasses import KW_ONLY, dataclass
 from benchmarks.features.results import Aim, Method, RowResult
 from benchmarks.features.site import Site
 
-Side = Callable[[Site, int], None]
+type Side = Callable[[Site, int], None]
 """One turn with a size: it prepares, does the work inside `Site.timed`, and checks that the work was done."""
 LEAST_N = 2
 

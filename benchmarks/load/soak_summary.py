@@ -14,7 +14,7 @@ FLAT_WITHIN = 0.05
 MEASURES = ("rss_anon", "rss")
 NODE = "node-"
 """Prefix of the servers' names among the processes."""
-Sample = dict[str, Any]
+type Sample = dict[str, Any]
 
 
 def summarize(samples: Sequence[Sample]) -> dict[str, Any]:

@@ -39,7 +39,7 @@ from benchmarks.result import Load
 from benchmarks.system import System, UnavailableError
 from benchmarks.workloads import Workload
 
-Publish = Literal["fast", "async"]
+type Publish = Literal["fast", "async"]
 """How `throughput` publishes: see the client's throughput.go."""
 
 

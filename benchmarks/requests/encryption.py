@@ -19,7 +19,7 @@ from benchmarks.requests.encryption_side import Result, Side
 from penstock.cli.bench.machine import interpreter, patient_gc
 
 PLAIN, TLS = "plain", "TLS"
-Results = dict[tuple[str, str], list[Result]]
+type Results = dict[tuple[str, str], list[Result]]
 """The keys are the kind of client and the cluster. Each list has one result for each round."""
 
 

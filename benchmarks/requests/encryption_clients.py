@@ -38,7 +38,7 @@ class Topic(NamedTuple):
     record_bytes: int
 
 
-Work = Callable[[Servers, Topic], Awaitable[float]]
+type Work = Callable[[Servers, Topic], Awaitable[float]]
 """Returns the seconds from the first record to the last."""
 
 

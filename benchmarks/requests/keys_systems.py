@@ -36,7 +36,7 @@ INDEX_TIMEOUT_S = 300.0
 BRIEF = Patience(step_s=0.2, timeout_s=5.0)
 _VALUE = struct.Struct(f">QQ{RECORD_BYTES - 16}x")
 
-KeyKind = Literal["key_reads", "key_appends"]
+type KeyKind = Literal["key_reads", "key_appends"]
 
 
 class CheckError(Exception):

@@ -57,7 +57,7 @@ WARM_ROUNDS = 3
 COMMIT_TURNS = 8
 """A partition acknowledges a batch after this many turns of the event loop."""
 
-Send = Callable[[], Awaitable[object]]
+type Send = Callable[[], Awaitable[object]]
 """Sends a record, and waits for its acknowledgement."""
 
 

@@ -30,7 +30,7 @@ _PRODUCER = {
     "socket.nagle.disable": True,
 }
 
-Batch = tuple[str, int, int]
+type Batch = tuple[str, int, int]
 """Topic, partition and size."""
 
 

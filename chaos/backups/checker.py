@@ -135,7 +135,7 @@ def _stale_backup(one: Restored) -> Iterator[str]:
         yield f"the keys {some(stale)} lack values that were acknowledged before the backup"
 
 
-Checks = dict[str, Callable[[Restored], Iterator[str]]]
+type Checks = dict[str, Callable[[Restored], Iterator[str]]]
 ANY_BACKUP: Checks = {
     "lost-order": _lost_order,
     "skipped-work": _skipped_work,

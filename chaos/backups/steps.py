@@ -63,7 +63,7 @@ EXIT_PARTIAL = 10
 TOLD_CHARS = 600
 """How much of a failed command's output is recorded, from its end."""
 
-NewCluster = Callable[[int], contextlib.AbstractAsyncContextManager[Testbed]]
+type NewCluster = Callable[[int], contextlib.AbstractAsyncContextManager[Testbed]]
 """Starts the cluster with this number, and kills it afterwards."""
 
 

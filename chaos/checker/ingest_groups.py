@@ -33,7 +33,7 @@ from penstock.chaos.checker.writes import FAIL, INFO, OK
 from penstock.chaos.history import Entry
 
 _OUTCOMES = {"ok": OK, "fail": FAIL, "info": INFO}
-Reposition = Callable[[int, int, int | None], None]
+type Reposition = Callable[[int, int, int | None], None]
 """A callback that gets a process, a spot, and the position where reading continues, or None if that is unknown."""
 
 

@@ -14,7 +14,7 @@ lazy from penstock.chaos.mirror_processes import MirrorService
 lazy from penstock.chaos.roles import Roles
 lazy from penstock.chaos.tier import Tier
 
-Params = Mapping[str, Any]
+type Params = Mapping[str, Any]
 """The parameters of one injection, as JSON."""
 
 

@@ -141,7 +141,7 @@ class _Register:
         return (one.record for one in later if one.not_before <= time)
 
 
-Problems = Iterator[tuple[str, str]]
+type Problems = Iterator[tuple[str, str]]
 """The kind and the message of each."""
 
 

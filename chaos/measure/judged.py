@@ -17,7 +17,7 @@ from penstock.chaos.measure.writes import Share, Writes
 GRACE_S = 5.0
 """Time for recovery after each injection, and after healing a fault that left no majority."""
 
-Span = tuple[float, float]
+type Span = tuple[float, float]
 """Start (inclusive) and end (exclusive)."""
 
 

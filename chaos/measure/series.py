@@ -17,7 +17,7 @@ MAX_BINS = 1200
 """Longest series. Longer runs have wider bins, in multiples of BIN_S."""
 _SEND = WRITES.index("send")
 
-Counts = dict[str, list[int]]
+type Counts = dict[str, list[int]]
 """Counts per bin for each `f`, and for "all"."""
 
 

@@ -27,7 +27,7 @@ SLOW, LATE, FORGOTTEN = 0.02, 0.01, 0.005
 """Shares of takes whose lease is extended, that are settled after their lease, and that are never settled."""
 FAILING, UNWANTED = 0.05, 0.02
 """Shares of jobs that are put back, and that are put back untouched."""
-Manner = Literal["usual", "slow", "late", "forgotten"]
+type Manner = Literal["usual", "slow", "late", "forgotten"]
 
 
 class Taken(NamedTuple):

@@ -33,7 +33,7 @@ STUCK_S = 40.0
 """A member whose transaction takes longer than this ends, and reports where it was stuck. `send_offsets_to_transaction`
 may hang in the same way, ignoring its timeout (librdkafka's issues 5456 and 5511). This is longer than two calls take
 with their retries."""
-PartitionKey = tuple[str, int]
+type PartitionKey = tuple[str, int]
 """Topic and partition."""
 
 

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Literal, Self
 
-Commits = Literal["auto", "manual", "process", "transactions"]
-Stall = Literal["block", "wait"]
+type Commits = Literal["auto", "manual", "process", "transactions"]
+type Stall = Literal["block", "wait"]
 """How a handler takes too long: `block` blocks the event loop, `wait` does not."""
-WorkerClient = Literal["stub", "process", "librdkafka"]
+type WorkerClient = Literal["stub", "process", "librdkafka"]
 """What a worker uses: the generated gRPC stub, `Consumer.process`, or confluent-kafka's ShareConsumer."""
 
 

@@ -15,7 +15,7 @@ lazy from matplotlib.figure import Figure
 
 from penstock.chaos import words
 
-Json = Mapping[str, Any]
+type Json = Mapping[str, Any]
 
 WIDTH_IN = 11.0
 WIDTH_OF_FAULT_IN = 0.55

@@ -47,7 +47,7 @@ GIVE_UP_MS = 3_000
 """How long its clients repeat what is refused."""
 SUBSCRIBERS = "subscribers"
 
-Grow = Callable[[str], Awaitable[object]]
+type Grow = Callable[[str], Awaitable[object]]
 """Makes one more of something, with this name."""
 
 

@@ -32,7 +32,7 @@ OF_FAULTS = frozenset(
 )
 """The errors of a `team_call` that the loss of a node explains, in a run with faults. Other writes outlast a fault."""
 
-Finding = tuple[str, Call]
+type Finding = tuple[str, Call]
 """The message of an anomaly, and the call that shows it."""
 
 

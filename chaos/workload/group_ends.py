@@ -11,7 +11,7 @@ from penstock.v1 import group_service_pb2 as pb
 from penstock.v1 import group_service_pb2_grpc
 
 TIMEOUT_S = 5.0
-Unread = list[tuple[str, int, int, int]]
+type Unread = list[tuple[str, int, int, int]]
 """Topic, partition, committed offset and end."""
 
 

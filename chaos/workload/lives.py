@@ -28,7 +28,7 @@ BIRTH_PATIENCE_S = 60.0
 """How long starting a member may take. The first one waits until the nursery has imported everything."""
 END_PATIENCE_S = 10.0
 
-Told = Callable[[dict[str, Any]], None]
+type Told = Callable[[dict[str, Any]], None]
 """Handles a line from a member."""
 
 

@@ -14,7 +14,7 @@ from penstock.chaos.member.plan import Commits, Stall, WorkerClient
 from penstock.client import Admin
 from penstock.client.records import Isolation
 
-Acks = Literal["none", "leader", "all"]
+type Acks = Literal["none", "leader", "all"]
 Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 
 ORDERS = "orders"

@@ -261,7 +261,7 @@ def _partitions(cluster: ClusterDescription) -> Iterator[tuple[TopicDescription,
 
 # ---- The loop.
 
-_Key = tuple[str, int]
+type _Key = tuple[str, int]
 """A topic's id in hex, and a partition."""
 
 

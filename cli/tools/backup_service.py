@@ -30,7 +30,7 @@ LOOK_S = 1.0
 _REFUSED_KEYS = re.compile(r"\b(ExpiredToken|InvalidAccessKeyId|SignatureDoesNotMatch)\b|store refuses the credentials")
 _NEW_KEYS = "The bucket's keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, so new ones need a restart"
 
-Backup = Callable[[BackupAdmin], Awaitable[int]]
+type Backup = Callable[[BackupAdmin], Awaitable[int]]
 
 
 class BackupLoop:

@@ -33,7 +33,7 @@ CALLS_AT_ONCE = 16
 MAX_LINES = 20
 """The text names this many losses, and this many things that are not known. JSON has all."""
 
-Loss = Literal["unread_records", "offsets", "unfinished_jobs", "retries", "dead_letters", "dead_letter_topic"]
+type Loss = Literal["unread_records", "offsets", "unfinished_jobs", "retries", "dead_letters", "dead_letter_topic"]
 _TEXTS: Mapping[Loss, str] = {
     "unread_records": "would lose {count} record(s) of topic {topic} that it has not read",
     "offsets": "would lose its offsets in topic {topic}",

@@ -49,7 +49,7 @@ lazy from penstock.cli.topics.keys import KeyRemappingWarning, moved_keys
 
 # ---- Says which nodes lack replicas of a topic, and why: for `topic create`, `add-partitions` and `describe`.
 
-Cause = Literal["down", "full", "no-leader", "catching-up"]
+type Cause = Literal["down", "full", "no-leader", "catching-up"]
 
 
 @dataclass(frozen=True, slots=True)

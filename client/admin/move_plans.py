@@ -210,7 +210,7 @@ def _move(one: PartitionPlacement, replicas: tuple[int, ...]) -> PlannedMove:
 _INTERNAL_TOPICS = INTERNAL_TOPICS | {"__queues"}
 _USUAL_REPLICAS = 3
 
-ReplicaAssignments = dict[TopicPartition, tuple[int, ...]]
+type ReplicaAssignments = dict[TopicPartition, tuple[int, ...]]
 """The replicas of the partitions that change, the preferred leader first."""
 
 

@@ -16,7 +16,7 @@ TIMEOUT_MS = 2_000
 """How long all nodes together may take. Sizes are an addition to a list, which a frozen node must not hold up."""
 HEDGE_S = 0.25
 
-LogSizes = Mapping[tuple[bytes, int], int]
+type LogSizes = Mapping[tuple[bytes, int], int]
 """The bytes of one node's logs, by topic id and partition."""
 
 

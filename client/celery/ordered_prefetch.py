@@ -112,7 +112,7 @@ class OrderedPrefetch[T](Prefetch[T]):
         return best
 
     def remove_unwanted(self, queue: str, now_s: float) -> list[Held[T]]:
-        """See Prefetch. A job that loses to another queue gets no slot."""
+        """See Prefetch. A job that loses to another queue gets no slot, even if one is free."""
         ready = [one for one in self._ready if one.queue == queue]
         if ready and queue in self.consumed:
             free_slots = self._free_slots()

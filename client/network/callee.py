@@ -70,7 +70,7 @@ FOR_ONE_NODE = frozenset(
 )
 """The methods of leaders and coordinators. Their calls are for the node that advertises the channel's address."""
 
-CallMetadata = tuple[tuple[str, str | bytes], ...]
+type CallMetadata = tuple[tuple[str, str | bytes], ...]
 _LOG = logging.getLogger("penstock.client")
 
 

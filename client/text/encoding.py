@@ -85,7 +85,7 @@ class InputEncoder:
             self._with_decimal_points.add(column)
 
 
-Encoders = Mapping[str, InputEncoder]
+type Encoders = Mapping[str, InputEncoder]
 """The encoder of "key" and of "value", if the topic has a schema for it."""
 
 

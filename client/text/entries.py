@@ -117,7 +117,7 @@ MAX_TIMESTAMP_MS = 99_999_999_999_999
 _EPOCH, _MS = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
 _NUMBER = re.compile(r" *-?[0-9]+(?:\.[0-9]+)? *")
 
-Cell = Callable[[str], str | None]
+type Cell = Callable[[str], str | None]
 """A function that returns the text of a column, or None if it is null. It raises ColumnError."""
 
 

@@ -18,7 +18,7 @@ from penstock.protocol.tuples import new
 # headers.key.separator, null.marker, ignore.error. A line is split at the first separator only. The rest is the value,
 # whatever it contains.
 
-Headers = Sequence[tuple[str, bytes | None]]
+type Headers = Sequence[tuple[str, bytes | None]]
 
 DEFAULTS = {
     "parse.key": "false",

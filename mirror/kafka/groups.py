@@ -35,7 +35,7 @@ _CONSUMING = {"", "consumer", "streams"}
 _BATCHED_COORDINATORS_SINCE, _STABLE_SINCE, _BATCHED_OFFSETS_SINCE = 4, 7, 8
 """The first version of FindCoordinator for many groups, and of OffsetFetch with `require_stable` and many groups."""
 
-_Wanted = Mapping[str, Sequence[int]] | None
+type _Wanted = Mapping[str, Sequence[int]] | None
 """The wanted partitions by topic. None means all that have an offset."""
 
 

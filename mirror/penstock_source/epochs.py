@@ -22,7 +22,7 @@ from penstock.protocol.reasons import Reason
 
 _ABOVE_EVERY_LOG = (1 << 63) - 1
 
-LedPosition = tuple[SourcePosition, int]
+type LedPosition = tuple[SourcePosition, int]
 """A position, and the epoch of its partition's leader, which is not below the position's epoch."""
 
 

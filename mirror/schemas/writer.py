@@ -42,7 +42,7 @@ _PROMOTED = (
 )
 _REMEDY = "Delete versions for good that no record needs, at the source and here"
 _FOREIGN = pb.ImportedVersion(outcome=pb.IMPORT_OUTCOME_CONFLICT, detail="the one here may be from another registry")
-_Outcomes = dict[VersionKey, pb.ImportedVersion]
+type _Outcomes = dict[VersionKey, pb.ImportedVersion]
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,7 +72,7 @@ AT_PEER_LISTENER: ChannelOptions = (
 )
 """Options for the server that other nodes call."""
 
-OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
+type OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
 
 
 def channel_to(

@@ -21,11 +21,11 @@ CROWD = 4
 MAX_WAIT_S = 0.01
 """How long a list waits at most, so that a distant or stuck follower delays a producer by no more than this."""
 
-Key = tuple[bytes, int]
+type Key = tuple[bytes, int]
 """A topic's id and a partition's number."""
 Target = Partition | PenstockError
 """The partition if it takes batches in this step of the loop, or else the refusal."""
-ListedAppend = Callable[[Target], None]
+type ListedAppend = Callable[[Target], None]
 """Appends one batch, or refuses it. It must not raise."""
 
 

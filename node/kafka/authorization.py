@@ -30,7 +30,7 @@ from penstock.v1 import access_service_pb2 as v1
 
 DESCRIBE_CONFIGS, IDEMPOTENT_WRITE = v1.OPERATION_DESCRIBE_CONFIGS, v1.OPERATION_IDEMPOTENT_WRITE
 
-Rule = Mapping[int, int]
+type Rule = Mapping[int, int]
 """v1.ResourceType -> v1.Operation."""
 
 FOR_EVERYBODY: Rule = {}

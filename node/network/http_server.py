@@ -500,9 +500,9 @@ class HttpPage(NamedTuple):
     media_type: str = "text/plain; charset=utf-8"
 
 
-Routes = Mapping[str, Callable[[str], Awaitable[HttpPage]]]
+type Routes = Mapping[str, Callable[[str], Awaitable[HttpPage]]]
 """The function that renders the page of each path. Its argument is the start of the request's `Accept` header."""
-PageGuard = Callable[[str, str, str | None], Awaitable[HttpPage | None]]
+type PageGuard = Callable[[str, str, str | None], Awaitable[HttpPage | None]]
 """Takes a client's address, Authorization header and certificate's subject. Returns the refusal, or None."""
 MAX_ACCEPT = 1_000
 
@@ -585,8 +585,8 @@ class HttpPageConnection(HttpConnection):
 
 # ---- the listener
 
-Connect = Callable[["HttpListener"], HttpConnection]
-Admit = Callable[[str, Iterable[str]], float | None]
+type Connect = Callable[[HttpListener], HttpConnection]
+type Admit = Callable[[str, Iterable[str]], float | None]
 """Takes a new connection's address and those of the others. Returns its delay in seconds, or None to refuse it."""
 
 

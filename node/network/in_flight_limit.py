@@ -35,7 +35,7 @@ STALL_KEPT = 0.9
 SMALL_BYTES = 64 * 1024
 """A request is small if it and its client's unanswered requests total at most this. It cannot cause an overload."""
 
-_AdmissionQueue = dict["asyncio.Future[None]", int]
+type _AdmissionQueue = dict[asyncio.Future[None], int]
 """Requests that wait for admission, the oldest first, and their sizes."""
 
 

@@ -158,7 +158,7 @@ class GrpcProxy:
             end.abort()
 
 
-SocketName = tuple[str, int] | None
+type SocketName = tuple[str, int] | None
 
 
 def _address(name: SocketName) -> Endpoint:

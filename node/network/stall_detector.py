@@ -12,7 +12,7 @@ REPLICAS_CHECKS = 2
 PARTITION_CHECKS = 12
 """A partition is stalled when it has not moved for this many checks, whatever the others do."""
 
-Key = tuple[bytes, int]
+type Key = tuple[bytes, int]
 """A topic's id and a partition's number."""
 
 

@@ -12,7 +12,7 @@ from penstock.raft.metadata.image import NodeInfo
 from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState
 from penstock.v1 import common_pb2
 
-Charge = Callable[[], None]
+type Charge = Callable[[], None]
 """Counts a batch against an allowance. It is called only if the batch is appended."""
 
 _SHORT_OF_ROOM = frozenset({common_pb2.STORE_STATE_NEARLY_FULL, common_pb2.STORE_STATE_FULL})

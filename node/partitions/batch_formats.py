@@ -29,7 +29,7 @@ AT_ONCE_BYTES = 256 * 1024
 _SEEN_BYTES = 64
 """The payload prefix in a cache key. It includes the CRC: compaction may put another batch at the same offset."""
 
-_Key = tuple[PartitionKey, int, int, int, bytes]
+type _Key = tuple[PartitionKey, int, int, int, bytes]
 
 
 class BatchConversionCache:

@@ -36,7 +36,7 @@ END_TIMEOUT_MS = 30_000
 WAITING_ENDS = 10_000  # per partition: the most requests to end a transaction that may wait
 OPEN_TRANSACTIONS = 10_000  # per partition: the most transactions that may be open
 
-Ended = Callable[[PenstockError | None], None]
+type Ended = Callable[[PenstockError | None], None]
 
 _REASONS = {
     TransactionalAppendRefusal.NOT_TRANSACTIONAL: Reason.INVALID_ARGUMENT,

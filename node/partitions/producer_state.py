@@ -24,7 +24,7 @@ from penstock.storage.producers import (
 )
 from penstock.storage.transactions import ended_by
 
-_Loaded = tuple[ProducerState | None, TransactionEnd | None]
+type _Loaded = tuple[ProducerState | None, TransactionEnd | None]
 PRODUCERS_IN_MEMORY = 4_096
 """The number of producers cached per partition. Others are read from the log when they return."""
 

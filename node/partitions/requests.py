@@ -57,7 +57,7 @@ class AppendResult(NamedTuple):
     duplicate: bool
 
 
-Done = Callable[[AppendResult | PenstockError], None]
+type Done = Callable[[AppendResult | PenstockError], None]
 
 
 class PendingAppend(NamedTuple):

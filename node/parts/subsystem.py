@@ -19,7 +19,7 @@ from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.protocol.count_limits import Count
 from penstock.raft.metadata.image import MetadataImage
 
-Ticks = Mapping[str, Callable[[int], object]]
+type Ticks = Mapping[str, Callable[[int], object]]
 """Periodic steps, which get the monotonic time in ms. If one fails, the log says "cannot " and its key."""
 
 

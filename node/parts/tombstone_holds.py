@@ -25,7 +25,7 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import PartitionKey
 
 TIMEOUT_S = 5.0
-_Holds = list[tuple[PartitionKey, TombstoneHold]]
+type _Holds = list[tuple[PartitionKey, TombstoneHold]]
 
 
 class TombstoneHoldSubsystem(Subsystem, stubs.GroupHoldServiceServicer):

@@ -5,7 +5,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 
-Correction = Callable[[int, int], int]
+type Correction = Callable[[int, int], int]
 """Returns the wall time from the machine's wall time and the monotonic time."""
 _corrections: dict[asyncio.AbstractEventLoop | None, tuple[Correction, Correction]] = {}
 """The corrections of `wall_ms` and of `agreed_ms` for each node's loop. A simulation has many nodes in one process."""

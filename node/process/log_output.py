@@ -28,7 +28,7 @@ FOLD_S = 5.0
 ABOUT_A_PARTITION = ("partition %s", "reading partition %s")
 """The prefixes of the message templates of such warnings."""
 
-Later = Callable[[float, Callable[[], None]], None]
+type Later = Callable[[float, Callable[[], None]], None]
 """Calls a function after a delay in seconds."""
 
 

@@ -13,7 +13,7 @@ CERTAIN_S = 60.0
 MAX_CERTAIN = 1000
 """How many such unknown schemas are remembered."""
 _UNREACHABLE = (RaftError, SubmitRefused, OutcomeUnknown)
-_Schema = tuple[str, str]
+type _Schema = tuple[str, str]
 """Subject and id."""
 
 

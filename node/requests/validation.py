@@ -56,7 +56,7 @@ from penstock.v1 import common_pb2 as common
 
 FRAME_BYTES = 5
 
-Column = Sequence[bytes | None]
+type Column = Sequence[bytes | None]
 
 
 def check_batch_schemas(
@@ -159,7 +159,7 @@ RECORDS_IN_LOOP_BYTES = 256 * 1024
 UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
 """The same limit for the size after decompression, and for a batch that is not compressed."""
 
-Schemas = Callable[[], SchemaRegistryImage]
+type Schemas = Callable[[], SchemaRegistryImage]
 
 
 def no_schemas() -> SchemaRegistryImage:

@@ -17,7 +17,7 @@ from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
 
 _log = logging.getLogger("penstock.raft.metadata.view")
 
-Subscriber = Callable[[MetadataImage, MetadataImage], None]
+type Subscriber = Callable[[MetadataImage, MetadataImage], None]
 
 
 class MetadataTimeoutError(PenstockError, TimeoutError):

@@ -23,7 +23,7 @@ from benchmarks.features.site import Site, new_name
 from penstock import client
 
 RECORDS_PER_PARTITION = 50
-File = Callable[[Site, int], Path]
+type File = Callable[[Site, int], Path]
 
 
 def _values(site: Site, n: int) -> Path:

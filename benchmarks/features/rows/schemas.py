@@ -26,7 +26,7 @@ from penstock.client.local.plan import HOST
 
 _HEAD_BYTES = 5
 """A value begins with a zero and its schema's id."""
-Make = Callable[[random.Random, int], Any]
+type Make = Callable[[random.Random, int], Any]
 
 
 class Kind(NamedTuple):

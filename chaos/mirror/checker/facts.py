@@ -16,7 +16,7 @@ from penstock.chaos.checker.verdict import Anomaly, Operation
 from penstock.chaos.history import Entry, HistoryError, host_of
 from penstock.chaos.mirror_options import SOURCE, TARGET
 
-Partition = tuple[str, int]
+type Partition = tuple[str, int]
 COMMITTED, UNCOMMITTED = "read_committed", "read_uncommitted"
 
 

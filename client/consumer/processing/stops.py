@@ -11,7 +11,7 @@ import inspect
 import threading
 from collections.abc import Collection
 
-Callers = Collection[object]
+type Callers = Collection[object]
 WAKING_TURNS = 10
 """Within so many turns of the event loop, the end of a run has woken the tasks that wait for it."""
 

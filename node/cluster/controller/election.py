@@ -31,7 +31,7 @@ from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, Par
 from penstock.raft.metadata.isr import is_exhausted, is_full, is_live
 from penstock.v1 import common_pb2 as common
 
-Impairments = Mapping[int, int]
+type Impairments = Mapping[int, int]
 """The weights of impaired nodes by id: the higher, the worse. At 0, a node keeps leaderships, but regains none."""
 NO_IMPAIRMENTS: Impairments = frozendict()
 
@@ -238,7 +238,7 @@ nothing, and only leading again shows whether the fault persists."""
 FORGIVEN_DELAYS = 30
 """A node's relapses are forgotten once it has led for this many times the delay for preferred leaders."""
 
-Key = tuple[bytes, int]
+type Key = tuple[bytes, int]
 """A partition: its topic id and its number."""
 
 

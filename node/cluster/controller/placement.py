@@ -25,7 +25,7 @@ from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import is_full
 
-_CounterChange = Callable[[Counter[Any], Iterable[Any]], None]
+type _CounterChange = Callable[[Counter[Any], Iterable[Any]], None]
 
 
 class TooFewNodesError(ValueError):

@@ -20,7 +20,7 @@ from penstock.raft.metadata.isr import is_full, is_live
 COMPLETIONS_PER_COMMAND = 5_000
 """This keeps a command well below the size limit of a Raft entry."""
 
-Key = tuple[bytes, int]
+type Key = tuple[bytes, int]
 
 
 def reassignment(image: MetadataImage, asked: controller.PartitionTarget) -> pb.Reassignment:

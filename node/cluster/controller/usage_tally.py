@@ -26,8 +26,8 @@ just moved, or has joined or left the in-sync replicas."""
 REPEAT_MS = 1_000
 """While reports and metadata stay the same, they are added up only this often."""
 
-_Quota = tuple[str, str]  # a prefix and a key
-_Partitions = frozenset[tuple[bytes, int]]
+type _Quota = tuple[str, str]  # a prefix and a key
+type _Partitions = frozenset[tuple[bytes, int]]
 
 
 class _Report(NamedTuple):

@@ -24,7 +24,7 @@ from penstock.protocol.connecting import plain_reason
 PADDING = bytes(10_000)
 """Padding that makes a probe larger than a jumbo frame."""
 
-ChannelTo = Callable[[int], grpc.aio.Channel | None]
+type ChannelTo = Callable[[int], grpc.aio.Channel | None]
 
 
 @dataclass(slots=True)

@@ -47,7 +47,7 @@ DURABILITIES = {
     "os": common.DURABILITY_OS,
 }
 """v1.Durability by its name in the configuration file."""
-RegistrationSource = Callable[[], pb.Registration]
+type RegistrationSource = Callable[[], pb.Registration]
 """Returns the current registration. Its start ids (a random id for each run of the process) change over time."""
 _NOT_REFUSALS = {Reason.NO_CONTROLLER, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED, Reason.INTERNAL}
 """Errors that mean that the controller could not answer. Any other means that it rejects this node."""

@@ -38,7 +38,7 @@ BUSY_BYTES_PER_SECOND, BUSY_SHARE = 2_000_000, 0.5
 """Records wait for their own volume if their stream carries this much, and this share of the best stream without waits.
 Another leader would then do no better."""
 
-_LeaderStream = tuple[int, pb.StreamReport]
+type _LeaderStream = tuple[int, pb.StreamReport]
 
 
 class OldestWork(NamedTuple):

@@ -16,7 +16,7 @@ MAX_TEXT = 4_096
 _ESCAPE = re.compile(r"\\u([0-9a-fA-F]{4})")
 _AROUND_SIGNS = re.compile(r'(?:(?<=["{}\[\]]) )?([:,{}\[\]])(?: (?=["{}\[\]\d-]|true|false|null))?')
 
-Decode = Callable[[bytes], str | None]
+type Decode = Callable[[bytes], str | None]
 """Returns the text of a key or value that has a schema, and None for any other."""
 
 

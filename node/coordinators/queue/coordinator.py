@@ -417,7 +417,7 @@ class QueueCoordinator(BaseCoordinator):
         await self.dependencies.create_letter_topic(dead_letter_topic_of(order.queue.name, None, order.origin.topic))
 
     async def _publish(self, order: LetterBatchOrder) -> None:
-        """Publish a batch of dead letters. Its request_id makes a repetition harmless (rule 54)."""
+        """Publish a letter batch. Its request_id makes a repetition harmless (rule 54)."""
         letter_batch, dependencies = order.letter_batch, self.dependencies
         contents = await self._contents_of(letter_batch.source, order.jobs)
         target = dependencies.image().topics.get(letter_batch.target_id)

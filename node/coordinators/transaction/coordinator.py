@@ -78,7 +78,7 @@ UNFINISHED = 10
 """The maximum number of unfinished participants that a summary lists."""
 
 
-SendEnd = Callable[[TransactionKey, Participant, bool, Callable[[PenstockError | None], None]], None]
+type SendEnd = Callable[[TransactionKey, Participant, bool, Callable[[PenstockError | None], None]], None]
 """Tells a participant, on whatever node it is, how a transaction ended; True: committed.
 
 The callback is called once: with None when the participant shows the end, else with an error. The coordinator repeats

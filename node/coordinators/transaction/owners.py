@@ -23,7 +23,7 @@ NOBODY_YET_S = 1.0
 MAX_KNOWN = 100_000
 """The maximum number of cached producer ids. Above it, the cache is cleared."""
 
-Ask = Callable[[int], Awaitable[str]]
+type Ask = Callable[[int], Awaitable[str]]
 
 
 class UnknownProducerIdOwnerError(Exception):

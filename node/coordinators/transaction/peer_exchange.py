@@ -133,7 +133,7 @@ CHECK_S = 1.0
 
 Message = pb.TransactionQuestion | pb.ParticipantEnd
 Answer = pb.TransactionAnswer | pb.ParticipantEnded
-Answered = Callable[[Answer | PenstockError], None]
+type Answered = Callable[[Answer | PenstockError], None]
 
 
 class _InFlightPeerRequest(NamedTuple):

@@ -27,9 +27,9 @@ from penstock.v1 import schema_service_pb2 as schema
 from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
 
-Detail = dict[str, object]
+type Detail = dict[str, object]
 """One thing that was changed: the fields that name it, and those that say how."""
-Describe = Callable[[Any, Any, MetadataImage], Iterable[Detail]]
+type Describe = Callable[[Any, Any, MetadataImage], Iterable[Detail]]
 """Takes a request, its response or None, and the metadata from before the call."""
 
 

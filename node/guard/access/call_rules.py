@@ -20,7 +20,7 @@ CLUSTER_NAME = "kafka-cluster"
 _RECEIPT_TOPIC = slice(8, 24)
 """Where the topic id is in the receipt with which a worker settles a job."""
 
-Needs = Callable[[Any, MetadataImage], Iterable[RequiredPermission]]
+type Needs = Callable[[Any, MetadataImage], Iterable[RequiredPermission]]
 
 
 def _nothing(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:

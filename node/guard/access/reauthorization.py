@@ -22,7 +22,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage
 
-OnLoss = Callable[[PenstockError], None]
+type OnLoss = Callable[[PenstockError], None]
 """Ends a request. Its argument is UNAUTHENTICATED or ACCESS_DENIED."""
 
 

@@ -24,7 +24,7 @@ PATIENCE_S = 10.0
 LOOK_S = 1.0
 """How often a waiting request checks whether its quota was raised."""
 
-Tell = Callable[[float, str], None]
+type Tell = Callable[[float, str], None]
 """Tells a client how many seconds it has yet to wait, and the key of the quota."""
 
 

@@ -6,7 +6,7 @@ happens when an unchanged connector is written again, and its first record is co
 
 from collections.abc import Sequence
 
-Settings = Sequence[tuple[str, str | None]]
+type Settings = Sequence[tuple[str, str | None]]
 
 _LAG = "min.compaction.lag.ms"
 _SEGMENT_MS = 7 * 24 * 3_600_000

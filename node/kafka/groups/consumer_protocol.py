@@ -45,7 +45,7 @@ MAX_ITEMS = 25_000
 """The maximum number of topics and partitions in a subscription: twice what a group may have."""
 _VERSION = Struct(">h")
 
-Partitions = Mapping[str, Sequence[int]]
+type Partitions = Mapping[str, Sequence[int]]
 """Partition indexes by topic name."""
 
 

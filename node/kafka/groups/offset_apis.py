@@ -288,7 +288,7 @@ SETTLED_S = 1.0
 NOTHING = -1
 """The offset that is reported if none was committed."""
 
-Offsets = Mapping[GroupPartition, pb.CommittedOffset]
+type Offsets = Mapping[GroupPartition, pb.CommittedOffset]
 
 
 async def offset_fetch(request: OffsetFetchRequest, context: RequestContext) -> OffsetFetchResponse:

@@ -228,7 +228,7 @@ class ClassicMember:
 #
 # Nothing of this is stored: a new coordinator takes all that the member owns for `may_read` (ADR 43).
 
-Partitions = frozenset[GroupPartition]
+type Partitions = frozenset[GroupPartition]
 
 IDLE_INTERVAL_MS = 3_000
 BUSY_INTERVAL_MS = 250

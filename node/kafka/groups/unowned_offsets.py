@@ -27,7 +27,7 @@ from penstock.v1 import group_service_pb2 as pb
 OWNER_WAIT_S = 1.0
 """How long an offset waits for another commit of its partition that is in flight."""
 
-Errors = list[PenstockError | None]
+type Errors = list[PenstockError | None]
 
 
 def errors_of(results: Sequence[pb.OffsetCommitResult]) -> Errors:

@@ -73,7 +73,7 @@ FRESH_S = 1.0
 """How long collected values are reused."""
 _OPEN_METRICS = "application/openmetrics-text"
 
-Source = Callable[[], Iterable[Metric]]
+type Source = Callable[[], Iterable[Metric]]
 
 
 class _MetricsSnapshot(Collector):

@@ -48,7 +48,7 @@ from penstock.v1.mirror_service_pb2 import MirroredTopic, MirrorStatus
 #
 # A metric without rows is shown too, so that its name is known.
 
-Rows = Iterable[tuple[Sequence[str], float]]
+type Rows = Iterable[tuple[Sequence[str], float]]
 """The rows of a metric: each has the values of its labels, and its value."""
 _LIKE_AN_ESCAPE = re.compile(r"\\(?=x[0-9a-f]{2}|u[0-9a-f]{4}|U[0-9a-f]{8})")
 

@@ -87,7 +87,7 @@ class QuietPort(NamedTuple):
     """The memory that a connection needs until its first call has shown credentials."""
 
 
-Begin = Callable[[asyncio.Transport, QuietFrames, bool], None]
+type Begin = Callable[[asyncio.Transport, QuietFrames, bool], None]
 """Gives a transport that does not read to a connection with a session. The flag says whether memory was promised."""
 
 

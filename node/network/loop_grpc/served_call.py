@@ -35,7 +35,7 @@ _log = logging.getLogger(__name__)
 
 _OK = Code.OK
 """An alias, because looking up a member of an enum costs as much as a call."""
-FindHandler = Callable[[Any], Awaitable[Any]]
+type FindHandler = Callable[[Any], Awaitable[Any]]
 """Returns the grpc.RpcMethodHandler for grpc.HandlerCallDetails, or None."""
 
 

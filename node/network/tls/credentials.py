@@ -108,7 +108,7 @@ class LoadedCertificates:
     """The names of the CAs that the other side is taken to trust."""
 
 
-_Signature = tuple[tuple[int, int, int], ...]
+type _Signature = tuple[tuple[int, int, int], ...]
 """A fingerprint of each file, which changes when the file is replaced."""
 
 

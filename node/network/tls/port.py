@@ -82,7 +82,7 @@ MAX_HELLO_BYTES = 5 + (1 << 14)
 LOOK_AGAIN_S = 0.01
 """Pause while the rest of a client's first message is on its way."""
 
-Serve = Callable[[socket.socket, DetectedProtocol], Awaitable[None]]
+type Serve = Callable[[socket.socket, DetectedProtocol], Awaitable[None]]
 
 
 class ConnectionAcceptor:
@@ -267,7 +267,7 @@ def _set(readable: asyncio.Future[None]) -> None:
 
 HANDSHAKE_S = 10.0
 
-NewProtocol = Callable[[], asyncio.BaseProtocol]
+type NewProtocol = Callable[[], asyncio.BaseProtocol]
 ServeHttp2 = Callable[[socket.socket], Awaitable[None]]
 
 

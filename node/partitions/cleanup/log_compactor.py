@@ -259,7 +259,7 @@ class _CompactionResult(NamedTuple):
     held_offset: int | None = None
 
 
-_Candidates = dict[CompactionCandidate, tuple[Partition, TopicConfig]]
+type _Candidates = dict[CompactionCandidate, tuple[Partition, TopicConfig]]
 
 
 class LogCompactor:

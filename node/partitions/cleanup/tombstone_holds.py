@@ -27,7 +27,7 @@ class TombstoneHold(NamedTuple):
 
 NO_HOLD = TombstoneHold(HIGHEST_OFFSET, "nobody")
 UNKNOWN_HOLD = TombstoneHold(0, "any group or queue, whose coordinators did not all answer,")
-FindHolds = Callable[[Collection[bytes]], Awaitable[Mapping[PartitionKey, TombstoneHold]]]
+type FindHolds = Callable[[Collection[bytes]], Awaitable[Mapping[PartitionKey, TombstoneHold]]]
 """Returns the holds in these topics, of the partitions that have readers. Raises PenstockError unless it knows all."""
 
 

@@ -40,7 +40,7 @@ class Deferred(Enum):
 
 
 Latest = FoundRecord | Deferred | None
-IsCommitted = Callable[[LedLog, TransactionKey], Awaitable[bool]]
+type IsCommitted = Callable[[LedLog, TransactionKey], Awaitable[bool]]
 """Says whether a transaction that was undecided in a view is committed now. Raises ViewOutdatedError."""
 
 

@@ -23,7 +23,7 @@ from penstock.storage.writes import CopiedBatch
 HEADS_AT_ONCE = 10_000
 _EMPTY = BatchHeader(0, 0, 0, NO_TIMESTAMP, NO_TIMESTAMP, *NOT_STAMPED, transactional=False, control=False)
 
-Header = tuple[int, BatchHeader]
+type Header = tuple[int, BatchHeader]
 """A batch's base offset and header."""
 Transaction = tuple[int, int]
 """Producer id and epoch."""

@@ -204,7 +204,7 @@ class CloseReplicaSession:
     at_once: bool = False
 
 
-BatchOffsetRange = tuple[int, int, int]
+type BatchOffsetRange = tuple[int, int, int]
 """Base offset, end offset and leader epoch of one received batch."""
 
 
@@ -297,4 +297,4 @@ Output = (
     | BecomeLeader
     | BecomeFollower
 )
-Outputs = list[Output]
+type Outputs = list[Output]

@@ -18,7 +18,7 @@ LOG = logging.getLogger("penstock.node.partitions.replication.proposals")
 RETRY_PAUSE_MS = 200
 CHANGES_PER_REQUEST = 1_000
 
-Alter = Callable[[controller_pb2.AlterPartitionsRequest], Awaitable[controller_pb2.AlterPartitionsResponse]]
+type Alter = Callable[[controller_pb2.AlterPartitionsRequest], Awaitable[controller_pb2.AlterPartitionsResponse]]
 """Calls the controller's AlterPartitions. Raises PenstockError if the outcome is unknown or there is no controller."""
 
 _BY_VIEW = {

@@ -78,7 +78,7 @@ from penstock.storage.errors import AppendFailedError
 LOG = logging.getLogger("penstock.node.partitions.replication.shell")
 
 MAX_RETENTION_PAUSE_MS = 600_000
-AppendOutcome = tuple[Append, Log | None, StorageError | None]
+type AppendOutcome = tuple[Append, Log | None, StorageError | None]
 """The Outcome of an Append."""
 
 

@@ -41,14 +41,14 @@ REFUSALS = {
 }
 _APPENDS, _PROGRESS = (pb.ReplicateResponse.DESCRIPTOR.fields_by_name[name] for name in ("appends", "progress"))
 
-Stored = tuple[int, int, int, int, object, bytes, int]
+type Stored = tuple[int, int, int, int, object, bytes, int]
 """A batch in a message, with the fields of a LogBatch. The fifth, the parsed header, is not sent."""
-Appended = tuple[int, bool, Sequence[Stored]]
+type Appended = tuple[int, bool, Sequence[Stored]]
 """The slot, whether the batches use cold credit, and the batches."""
-Reported = tuple[int, int, int, int, int, int | None]
+type Reported = tuple[int, int, int, int, int, int | None]
 """The slot, high watermark, log start, passed offset (every replica has the records below it), announced start (where
 the leader wants the log to begin) and last stable offset."""
-SeedProducers = tuple[tuple[int, ProducerState], ...]
+type SeedProducers = tuple[tuple[int, ProducerState], ...]
 """Pairs of producer id and state."""
 
 

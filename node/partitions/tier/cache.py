@@ -35,7 +35,7 @@ DIRECTORY_BYTES = 32 * 1024 * 1024
 HELD_SHARE = 0.75
 """The share of the limit that may be held for readers. The rest is for searches and single reads."""
 
-Wake = Callable[[], None]
+type Wake = Callable[[], None]
 
 
 class Part[Value](NamedTuple):

@@ -32,7 +32,7 @@ SINGLE_READS = 32
 """How many reads for a single caller a node works on at a time. Each may hold an answer's worth of records."""
 _RECORD = b"\n"  # the tag of KeyResult.record
 
-_Search = tuple[KeyLookup, Sequence[int]]
+type _Search = tuple[KeyLookup, Sequence[int]]
 """A partition's lookup, and the positions of the keys that it may have."""
 
 

@@ -52,7 +52,7 @@ _UNLOGGED_DEFAULTS = {
 }
 """The audit log does not name these for a new queue."""
 
-Change = Callable[[QueueSettings], QueueSettings]
+type Change = Callable[[QueueSettings], QueueSettings]
 
 
 def _note(old: QueueSettings | None, new: QueueSettings) -> None:

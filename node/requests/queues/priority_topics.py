@@ -25,7 +25,7 @@ LEFT_OUT_S = 60.0
 BEGIN_S = 5.0
 """The creation of a topic waits at most this long for queues to begin in it."""
 
-TopicNames = Mapping[bytes, str]
+type TopicNames = Mapping[bytes, str]
 """The names of topics by their ids."""
 
 

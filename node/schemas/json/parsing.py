@@ -39,7 +39,7 @@ from penstock.protocol.schemas.json_meta import check
 #
 # The schema is valid by its meta-schema: here every keyword has a value of the right form.
 
-Child = Callable[[object, str], JsonSchemaNode]
+type Child = Callable[[object, str], JsonSchemaNode]
 """Returns the node of a subschema, given the subschema and its path."""
 
 _LIMITS = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength")

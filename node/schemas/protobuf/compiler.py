@@ -114,7 +114,7 @@ def generated(path: str) -> FileDescriptorProto | None:
 # ---- checks
 # Checks for what protoc refuses but the library that links descriptors accepts.
 
-_Ranges = list[tuple[int, int]]
+type _Ranges = list[tuple[int, int]]
 """Ranges of numbers in ascending order, each as its first and last number."""
 
 _NOT_PACKABLE = (

@@ -21,7 +21,7 @@ from penstock.node.schemas.protobuf.parsing import (
 # A name is looked for in the innermost scope first, then outwards. As in protoc, the first part of a name with dots
 # decides the scope: `a.B` in the package `x` is `x.a.B` if there is an `x.a`, or nothing.
 
-Kind = Literal["message", "enum", "extension", "service", "package"]
+type Kind = Literal["message", "enum", "extension", "service", "package"]
 
 _TYPES = {"message": FieldDescriptorProto.TYPE_MESSAGE, "enum": FieldDescriptorProto.TYPE_ENUM}
 

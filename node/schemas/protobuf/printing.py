@@ -210,7 +210,7 @@ def _default(field: FieldDescriptorProto) -> str:
 # A map or group field defines a nested message, which the descriptor lists among the declared ones. Confluent's clients
 # name a message by its index in that list, so such a field must be printed at the right place between the messages.
 
-_Unit = list[FieldDescriptorProto]
+type _Unit = list[FieldDescriptorProto]
 """What one statement defines: a field, a oneof, or extensions of one message."""
 
 

@@ -55,7 +55,7 @@ from penstock.protocol.errors import RETRY_AFTER, PenstockError
 WRITING = frozenset({b"POST", b"PUT"})
 READING = frozenset({b"GET", b"HEAD"})
 _NO_ERROR: Mapping[str, str] = {}
-Headers = Sequence[tuple[str, str]]
+type Headers = Sequence[tuple[str, str]]
 
 
 class HttpQuotaThrottle:

@@ -86,7 +86,7 @@ async def _contexts(request: RegistryRequest) -> Any:
 #
 # Where a rule has no needs, the handler leaves out of its answer what the caller may not see. Pure.
 
-Needs = Callable[[RegistryRequest], Iterable[RequiredPermission]]
+type Needs = Callable[[RegistryRequest], Iterable[RequiredPermission]]
 
 
 class RouteAccessRule(NamedTuple):

@@ -134,7 +134,7 @@ def failed_coordinators(node_id: int, counters: NodeCounters, now_ms: int) -> It
             yield warning
 
 
-Finder = Callable[[], Awaitable[list[pb.HealthProblem]]]
+type Finder = Callable[[], Awaitable[list[pb.HealthProblem]]]
 """A function that collects problems, such as stuck transactions, from the whole cluster."""
 
 

@@ -253,7 +253,7 @@ def _voter_change(image: MetadataImage) -> Iterator[pb.HealthProblem]:
 
 # ---- The age of problems
 
-Key = tuple[str, str]
+type Key = tuple[str, str]
 """A problem's reason, and the node, backup or partition that it is about."""
 
 

@@ -27,7 +27,7 @@ GROUP_CALLS = 100
 """The most calls that join a round as one."""
 _COUNTED_AS = GRPC, "GetKeys"
 
-_Group = dict[ListedCall, list[bytes]]
+type _Group = dict[ListedCall, list[bytes]]
 """The calls of one turn for one topic that have not left, with their keys."""
 
 

@@ -64,7 +64,7 @@ _log = logging.getLogger("penstock.node.services.records.producer_service")
 # ---- The messages of a Produce stream. A request is read into tuples, whose fields are quicker to get.
 
 _Outcome = AppendResult | PenstockError | Outcomes
-Result = tuple[int, _Outcome]
+type Result = tuple[int, _Outcome]
 """A batch's number and its result."""
 
 

@@ -54,7 +54,7 @@ LEADERLESS_PAUSE_S = 2.0
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 _IDEMPOTENT, _UNREPEATABLE = Effect.IDEMPOTENT, Effect.UNREPEATABLE  # members of enums are slow to look up
 
-OnOutcome = Callable[[BatchOutcome], None]
+type OnOutcome = Callable[[BatchOutcome], None]
 
 
 class Waits:

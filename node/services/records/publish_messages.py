@@ -12,7 +12,7 @@ from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1 import record_pb2
 
 _WORST_FIRST = (Outcome.UNKNOWN, Outcome.DEFINITE, Outcome.RETRIABLE)
-_Text = Literal["key_text", "value_text", "time"]
+type _Text = Literal["key_text", "value_text", "time"]
 _TEXTS: dict[_Text, str] = {"key_text": "key", "value_text": "value", "time": "timestamp_ms"}
 """The text fields of a record, each with the field that it stands for."""
 

@@ -30,8 +30,8 @@ timer fires gets one for its exact deadline."""
 ELSEWHERE = LEADER_MOVES | {Reason.STALE_LEADER_EPOCH}
 """The refusals after which a partition's leader is looked up again."""
 
-Records = list[pb.PublishRecord]
-_Key = tuple[bytes, int]
+type Records = list[pb.PublishRecord]
+type _Key = tuple[bytes, int]
 
 
 class Published(NamedTuple):

@@ -29,7 +29,7 @@ from penstock.protocol.reasons import Reason
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
-Behavior = Callable[[Any, Context], Awaitable[Message]]
+type Behavior = Callable[[Any, Context], Awaitable[Message]]
 
 SERVICE = "penstock.internal.v1.AddresseeService"
 """The wire's names say "addressee" for the callee."""

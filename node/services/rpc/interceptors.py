@@ -12,7 +12,7 @@ import grpc
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
-Continuation = Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]]
+type Continuation = Callable[[grpc.HandlerCallDetails], Awaitable[Handler | None]]
 
 
 class RpcHandlerCallDetails(NamedTuple):

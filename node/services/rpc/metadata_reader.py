@@ -18,7 +18,7 @@ from penstock.raft.metadata.view import MetadataCache
 VIEW_WAIT_S = 5.0
 BARRIER_PAUSE_S = 0.5
 """The minimum pause between barriers that readers cause, since each is a write on all voters."""
-Barrier = Callable[[float], Awaitable[int]]
+type Barrier = Callable[[float], Awaitable[int]]
 
 
 class MetadataReader:

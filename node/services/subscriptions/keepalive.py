@@ -12,7 +12,7 @@ import grpc
 
 from penstock.node.process.clock import loop_s
 
-Write = Callable[[bytes], Awaitable[None]]
+type Write = Callable[[bytes], Awaitable[None]]
 """Sends a serialized response. Returns when the client can take more."""
 
 

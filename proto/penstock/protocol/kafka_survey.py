@@ -27,7 +27,7 @@ _WRONG_LENGTH = "its fields do not have the length that it states"
 _OFFSET_BYTES = {first: bytes(range(first, first + 0x80, 2)) for first in (0, 0x80)}
 """The first byte of each offset delta of a block, without and with more bytes after it."""
 
-_Places = tuple[int, int, int, int, int, int, int]
+type _Places = tuple[int, int, int, int, int, int, int]
 """Where in the data a record has its timestamp delta and its offset delta, where the contents of its key and its value
 begin and end, and where it ends."""
 

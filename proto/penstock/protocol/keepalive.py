@@ -6,7 +6,7 @@ answers pings in its own threads, so a busy event loop or a held GIL does not lo
 use grpcio handles them on its event loop (ADR 56).
 """
 
-ChannelOptions = tuple[tuple[str, int], ...]
+type ChannelOptions = tuple[tuple[str, int], ...]
 
 RESOLVE_AGAIN_MS = 1_000
 """Shortest time between two lookups of a host name. With gRPC's default, it would dial an old address for 30 s."""

@@ -20,7 +20,7 @@ _VARINT, _LENGTH = 0, 2
 _FIXED_BYTES = {1: 8, 5: 4}
 """The sizes of the other wire types, except groups."""
 
-Layout = list[Any]
+type Layout = list[Any]
 """For each field number: a nested message's layout, True for a list of numbers, False for one of texts, or None."""
 
 

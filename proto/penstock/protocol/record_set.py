@@ -29,7 +29,7 @@ _RECORD = b"\n"  # RecordSet.records
 _OFFSET, _TIMESTAMP, _KEY, _VALUE, _HEADER = b"\x08", b"\x10", b"\x1a", b'"', b"*"  # the fields of Record
 _NAME, _CONTENT = b"\n", b"\x12"  # the fields of Header
 
-Stamps = Sequence[tuple[int, int]]
+type Stamps = Sequence[tuple[int, int]]
 """Runs of equal timestamps: index of the first record of the run, timestamp in ms. The first run begins at 0."""
 
 

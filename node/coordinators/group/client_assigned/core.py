@@ -139,7 +139,7 @@ class SaveGroupAction:
 Output = JoinGroupResult | SyncGroupResult | JoinOrSyncRefusal | SaveGroupAction
 
 
-Outputs = list[Output]
+type Outputs = list[Output]
 
 
 class ClassicGroupPhase(Enum):

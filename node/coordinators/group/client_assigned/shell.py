@@ -32,7 +32,7 @@ _REASONS = {
 PAUSE_MS = 1_000
 """A longer gap between two ticks means that the process was stalled."""
 Answer = JoinGroupResult | SyncGroupResult | JoinOrSyncRefusal
-SaveGroup = Callable[[str, SavedClassicGroup, Callable[[bool], None]], None]
+type SaveGroup = Callable[[str, SavedClassicGroup, Callable[[bool], None]], None]
 
 
 class ClientAssignedGroupManager:

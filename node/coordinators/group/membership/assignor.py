@@ -21,11 +21,11 @@ from penstock.v1 import group_service_pb2 as pb
 # assignment would move fewer partitions. Otherwise, no partition could go to another subscriber that has two fewer,
 # and members keep their partitions unless the balance requires a move.
 
-Held = dict[str, set[GroupPartition]]
+type Held = dict[str, set[GroupPartition]]
 """The partitions of each member, while they are being assigned."""
-Previous = Mapping[str, frozenset[GroupPartition]]
+type Previous = Mapping[str, frozenset[GroupPartition]]
 """The partitions that each member had before."""
-Leaving = frozenset[GroupPartition]
+type Leaving = frozenset[GroupPartition]
 """Partitions that their members were already told to give up, so that moving them costs nothing more."""
 
 
@@ -138,9 +138,9 @@ def _even_out(
 
 # ---- The choice of an assignor, and the range and round-robin assignors
 
-Subscriptions = Mapping[str, frozenset[bytes]]
+type Subscriptions = Mapping[str, frozenset[bytes]]
 """Topic ids by member."""
-Shares = dict[str, frozenset[GroupPartition]]
+type Shares = dict[str, frozenset[GroupPartition]]
 """Partitions by member; contains every member."""
 
 
@@ -229,7 +229,7 @@ _ASSIGNORS = {pb.ASSIGNOR_STICKY: _sticky, pb.ASSIGNOR_RANGE: _range, pb.ASSIGNO
 
 # ---- Computes the members' target partitions, and checks whether the current targets still fit the topics.
 
-Members = Mapping[str, GroupMemberInfo]
+type Members = Mapping[str, GroupMemberInfo]
 
 
 class TargetAssignment(NamedTuple):

@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 SILENT_S = 1.0
 """After a pause is logged, no other is logged for this long."""
 
-Groups = Mapping[str, ConsumerGroupMetadata]
+type Groups = Mapping[str, ConsumerGroupMetadata]
 
 
 class GroupMetadataDelta(NamedTuple):
@@ -65,7 +65,7 @@ class ProcessPauseLogger:
             _log.info("the event loop was blocked for %d ms; all group members' sessions are extended", pause_ms)
 
 
-Propose = Callable[[Sequence[metadata_pb2.GroupChange]], Awaitable[Sequence[metadata_pb2.ChangeResult]]]
+type Propose = Callable[[Sequence[metadata_pb2.GroupChange]], Awaitable[Sequence[metadata_pb2.ChangeResult]]]
 
 
 def _always() -> bool:

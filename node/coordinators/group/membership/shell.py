@@ -65,7 +65,7 @@ TOPIC_WAIT_S = 1.0
 
 
 Result = metadata_pb2.ChangeResult
-_Proposals = list[tuple[ConsumerGroupCore, metadata_pb2.GroupChange]]
+type _Proposals = list[tuple[ConsumerGroupCore, metadata_pb2.GroupChange]]
 
 
 class GroupChangeSender:

@@ -96,9 +96,9 @@ class MemberStreamRegistry:
             stream.end(error)
 
 
-Send = Callable[[bytes], Awaitable[None]]
+type Send = Callable[[bytes], Awaitable[None]]
 """Sends one serialized JoinResponse."""
-EncodeAssignment = Callable[[], Awaitable[bytes | None]]
+type EncodeAssignment = Callable[[], Awaitable[bytes | None]]
 """Returns the member's encoded assignment, or None. It may wait for a turn first."""
 
 

@@ -37,7 +37,7 @@ PART_PARTITIONS = 200
 _PROOF = MirrorStateRecord(GroupPartition(b"", 0), None)
 """A record without effect, since no topic has this id. Committing it proves that this coordinator still leads."""
 
-States = Mapping[bytes, Mapping[int, MirrorState]]
+type States = Mapping[bytes, Mapping[int, MirrorState]]
 
 
 class MirrorStateWrite:

@@ -52,7 +52,7 @@ REMEMBERED_LOG_ENDS = 100_000
 _ORIGINS = {COMMIT_ORIGIN_COPIED: pb.OFFSET_ORIGIN_COPIED, COMMIT_ORIGIN_FINAL: pb.OFFSET_ORIGIN_FINAL}
 
 
-Settled = Callable[[str, Sequence[GroupPartition]], None]
+type Settled = Callable[[str, Sequence[GroupPartition]], None]
 
 
 class PendingOffsetCommit:
@@ -474,7 +474,7 @@ def _deleted_topic_errors(call: PendingOffsetCommit, image: MetadataImage) -> di
 
 
 Found = consumer_service_pb2.FoundOffset | PenstockError
-Find = Callable[[Sequence[consumer_service_pb2.OffsetQuery], float], Awaitable[list[Found]]]
+type Find = Callable[[Sequence[consumer_service_pb2.OffsetQuery], float], Awaitable[list[Found]]]
 
 
 class LogEndOffsetCache:

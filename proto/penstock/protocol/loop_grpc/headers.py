@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote
 import grpc
 
 Code = grpc.StatusCode
-Pairs = Iterable[tuple[str, str | bytes]]
+type Pairs = Iterable[tuple[str, str | bytes]]
 
 _CODES = {b"%d" % code.value[0]: code for code in Code}
 _BY_HTTP_STATUS = {
