@@ -314,6 +314,7 @@ async def test_ctrl_c_during_produce_waits_for_what_was_sent(penstock: Penstock)
     process.stdin.write(b"typed\n")
     await asyncio.wait_for(appended.wait(), WAIT_S)
     process.send_signal(signal.SIGINT)
+    await process.wait()  # `communicate` closes the input, whose end could overtake the forwarded signal
     _, err = await process.communicate()
     assert process.returncode == 130
     assert b"interrupted after line 1" in err
