@@ -110,6 +110,24 @@ def start_cluster(
 
 
 @pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, object]:
+    """Remove the files of a shared fixture's clusters when it has ended, unless a test has failed meanwhile."""
+    if request.scope == "function":  # pytest removes `tmp_path` itself
+        return (yield)
+    before, failures, started = list(_running), request.session.testsfailed, []
+
+    def remove() -> None:
+        for cluster in started:
+            if request.session.testsfailed == failures and cluster not in _running:
+                shutil.rmtree(cluster.home, ignore_errors=True)  # the fixture may have removed it
+
+    request.addfinalizer(remove)  # the first one runs last
+    result = yield
+    started += [cluster for cluster in _running if cluster not in before]
+    return result
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the ends of the nodes' logs to the report of a failure."""
     report = yield

@@ -12,7 +12,8 @@ from tests.docs.repository import ROOT, texts
 pytestmark = pytest.mark.long
 
 PAGE = (ROOT / "docs" / "install.md").read_text()
-BY_NAME = re.compile(r"""(?:pipx? install|uv add|uv tool install)(?: +-[\w-]+)* +["']?penstock\b""")
+BY_NAME = re.compile(r"""(?:pipx? install|uv add|uv tool install)(?: +-[\w-]+)* +["']?penstock\b(?!\S* @ )""")
+"""With `@` and an address, no index is asked."""
 
 
 def test_nothing_installs_penstock_by_its_name() -> None:
