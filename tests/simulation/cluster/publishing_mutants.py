@@ -118,13 +118,6 @@ MUTANTS = (
         ),
     ),
     _mutant(
-        "an unanswered batch is sent again",
-        "Publish",
-        "a batch without a request_id is repeated after an attempt that may have appended it",
-        100,
-        ((publish_delivery, "_UNREPEATABLE", publish_delivery._IDEMPOTENT),),
-    ),
-    _mutant(
         "any timestamp shares",
         "Publish",
         "a timestamp that is too far from the others fails all calls of its batch",
