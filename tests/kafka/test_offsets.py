@@ -105,6 +105,16 @@ def is_appended(client: RawClient, topics: list[object]) -> bool:
 @pytest.mark.own_cluster
 def test_a_place_that_is_committed_with_its_epoch_is_no_divergence(kafka):
     """The epoch of the last leader has no record."""
+
+    def is_committed(committer, offset):
+        """The node that was killed may be the group's coordinator, and librdkafka does not wait until it has loaded."""
+        try:
+            return committer.commit(offsets=[offset], asynchronous=False)
+        except confluent_kafka.KafkaException as error:
+            if error.args[0].name() not in {"COORDINATOR_LOAD_IN_PROGRESS", "NOT_COORDINATOR"}:
+                raise
+            return None
+
     node, at = kafka.plan.nodes[1], TopicPartition("elected", 0)
     with blocking.Admin(kafka.plan.nodes[0].bootstrap) as admin:
         admin.create_topic(at.topic, assignments=[[2]])
@@ -127,7 +137,7 @@ def test_a_place_that_is_committed_with_its_epoch_is_no_divergence(kafka):
     committer = confluent_kafka.Consumer({"bootstrap.servers": kafka.bootstrap, "group.id": "sought", "log_level": 2})
     try:
         start = confluent_kafka.TopicPartition(*at, 0, "", places[EARLIEST].leader_epoch)
-        committer.commit(offsets=[start], asynchronous=False)
+        wait_until(lambda: is_committed(committer, start))
     finally:
         committer.close()
     with blocking.Consumer(node.bootstrap, group="sought", topics=[at.topic]) as member:
