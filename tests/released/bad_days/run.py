@@ -74,7 +74,8 @@ def play(
 
     with running(cluster), _redis() if code == REDIS else contextlib.nullcontext() as redis:
         outcomes = asyncio.run(play_all(redis))
-    shutil.rmtree(cluster.home)
+    if not any(outcome.failure for outcome in outcomes):
+        shutil.rmtree(cluster.home)
     return outcomes
 
 

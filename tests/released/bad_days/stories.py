@@ -329,6 +329,8 @@ async def a_job_kills_its_workers(scene: Scene) -> None:
         counts = await _leases_end(scene)
         if counts.dying or counts.given_up:
             break
+    else:
+        raise AssertionError(f"the job has killed again and again: {await scene.admin.describe_queue(scene.queue)}")
     await _set_lease(scene, LONG_LEASE_MS)
     scene.orders.remove(CRASHING_ORDER)
     assert (dead := await scene.until("there is a dead letter", lambda: _written(scene))) == [CRASHING_ORDER], dead
